@@ -2,12 +2,13 @@
 
 Started by tests/console/mod.rs, with a CLI context for a new one-node cluster. Runs `run(browser)` of each file in steps/,
 in the order of their names. A step also fails if a page logs an error or requests anything from another origin,
-or if a page of which it takes a `shot` does not fit a phone.
+if a page of which it takes a `shot` does not fit a phone, or if a page has words for the shell outside their fold.
 
 HOLDFAST_STEPS=20,30 runs only those steps and the fixtures. HOLDFAST_SCREENSHOTS names a directory for screenshots.
 """
 
 import base64
+import contextlib
 import http.client
 import json
 import os
@@ -27,6 +28,12 @@ PHONE_WIDTH = 390
 OVERFLOW = """[document.documentElement, ...document.querySelectorAll('main :is(.table, button, .button, input, select)')]
     .filter((box) => box.getBoundingClientRect().left + (box.matches('html, .table') ? box.scrollWidth : box.offsetWidth) > innerWidth + 1)
     .map((box) => box.outerHTML.slice(0, 200))"""
+# Finds a command, an option, the path of a guide, or the number of a file. tests/console/wording.rs has the same check.
+SHELL_WORDS = r"""(() => {
+    const texts = document.createTreeWalker(document.body ?? document, NodeFilter.SHOW_TEXT), words = [];
+    while (texts.nextNode()) if (!texts.currentNode.parentElement.closest('details.shell, article.guide')) words.push(texts.currentNode.data);
+    return words.join(' ').match(/(^|[\s(`])(holdfast\s+[a-z]|--[a-z]|docs\/\S+\.md|(inode|directory|LIN)\s+\d).{0,60}/)?.[0];
+})()"""
 
 
 def origin_of(url):
@@ -107,6 +114,13 @@ class Browser:
         loads = self.loads
         action()
         self.wait(lambda: self.eval("true") and self.loads > loads, "the next page")
+        self.check_wording()
+
+    def check_wording(self):
+        # A page may be replaced at any time by its own refresh.
+        with contextlib.suppress(ProtocolError):
+            if found := self.eval(SHELL_WORDS):
+                self.problems.append(f"outside a fold for the shell: {found}")
 
     def wait(self, condition, what):
         deadline = time.monotonic() + DEADLINE_SECONDS
@@ -140,6 +154,7 @@ class Browser:
                 self.navigate(lambda: self.tab.call("Page.reload"))
 
         self.wait(is_shown, repr(text))
+        self.check_wording()
 
     def fill(self, css, value):
         """Sets the value of a control. A boolean checks or clears it."""

@@ -162,7 +162,7 @@ def second_site(b, policy):
     (b.tmp / "spare").mkdir()
     b.cli("site", "add", "spare", f"file://{b.tmp / 'spare'}", "--passphrase-file", b.tmp / "passphrase")
     b.goto("/sites")
-    b.expect("holdfast repo kit spare")
+    b.expect("Save the recovery kit")
     assert "failed" in b.text("tbody tr")
     b.shot("sites")
     b.goto(f"{policy}/edit")

@@ -76,6 +76,7 @@ def notifications(b):
 def nodes(b):
     b.goto("/nodes")
     b.press("Add a node")
+    b.press("In a shell", navigates=False)
     b.expect("holdfastd --data-dir DIR --join ", "#command")
     assert b.text("#command").endswith(" " + b.text("#token"))
     b.shot("nodes-token")
@@ -90,6 +91,7 @@ def nodes(b):
     assert b.status >= 400 and "enter its name" not in b.text(), "the cluster refuses to remove its only node"
     b.shot("node-error")
     b.fill("[name=force]", True)
+    b.fill("form:has([name=force]) [name=confirm]", "confirm")
     b.press("Change mode")
     assert b.json("node", "list")["mode"] == "maintenance"
     b.press("Manage")

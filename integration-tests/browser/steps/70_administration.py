@@ -100,6 +100,7 @@ def export(b):
     assert b.run("fs", "stat", "/team").returncode != 0, "a refused export leaves no directory"
     fill(b, name="team")
     b.press("Create share")
+    b.click("#export dd:last-child summary", navigates=False)
     b.expect("holdfast mount /mnt/team --export team", "#export")
     b.expect("Group staff", "#export")
     b.shot("export")
@@ -194,6 +195,7 @@ def snapshot(b):
     b.expect("1 added")
     b.shot("rollback-preview")
     assert b.run("fs", "cat", "/team/notes").returncode != 0, "a preview changes nothing"
+    fill(b, confirm="confirm")
     b.press("Roll back")
     b.expect("The state before the rollback is in snapshot")
     assert b.cli("fs", "cat", "/team/notes") == "x" * 2048

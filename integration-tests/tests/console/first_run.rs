@@ -85,7 +85,8 @@ fn setup_links_lead_to_a_protected_cluster_and_its_recovery() {
     admin.expect("/guide/recovery", &["Files are stored in", "href=\"/recover\""]);
     let kit = format!("kit=@{}", cluster.path("kit").display());
     let started = admin.request("/recover", &["-F", &admin.csrf, "-F", &kit]);
-    admin.expect(&started.between("location: ", '\r'), &["succeeded"]);
+    admin.expect(&started.between("location: ", '\r'), &["succeeded", "The configuration is as of <time"]);
+    cluster.cli(3).run("job wait restore-1").assert_stdout("the configuration is as of ");
     admin.expect("/users", &["Ann Müller", "bob"]);
     admin.expect("/exports", &["Büro"]);
 }

@@ -5,6 +5,7 @@ mod operations;
 mod passwords;
 mod people;
 pub mod protections;
+mod wording;
 
 use std::fs;
 use std::path::Path;

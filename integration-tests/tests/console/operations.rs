@@ -97,7 +97,8 @@ fn console_manages_and_observes_other_nodes() {
     assert_eq!(post(&viewer, &path, "mode=maintenance"), 403);
     assert_eq!(post(&admin, &path, "mode=removing&name=n2"), 400);
     assert_eq!(cli.json("node show n3")["mode"], "in-service");
-    assert_eq!(post(&admin, &path, "mode=maintenance&force=on"), 303);
+    assert_eq!(post(&admin, &path, "mode=maintenance&force=on"), 400);
+    assert_eq!(post(&admin, &path, "mode=maintenance&force=on&confirm=confirm"), 303);
     assert_eq!(cli.json("node show n3")["mode"], "maintenance");
 
     cluster.node(3).kill().unwrap();

@@ -3,6 +3,7 @@
 use testkit::cluster::{Cli, Cluster};
 
 use super::protections::Session;
+use super::wording::words;
 
 const PASSWORD: &str = "password=a+long+password&password_again=a+long+password";
 
@@ -51,6 +52,37 @@ fn one_form_makes_the_share_of_a_department() {
     (0..501).for_each(|number| std::fs::write(cli.dir().join(format!("many/{number}")), "").unwrap());
     cli.ok("fs put -r DIR/many /many");
     admin.expect("/directories?path=/many", &["value=\"/many/z\""]);
+}
+
+#[test]
+fn shares_say_who_really_has_access() {
+    let cluster = Cluster::formed(1).unwrap();
+    let cli = cluster.cli(1);
+    let admin = Session::open(cli.ok("console").trim());
+    let access = |share: &str| {
+        let page = admin.request(&format!("/exports/{share}"), &[]).text;
+        let (_, rest) = page.split_once("<dt>Access</dt><dd>").unwrap();
+        words(rest.split_once("</dd>").unwrap().0)
+    };
+    post(&admin, "/users", "name=ann", 303);
+
+    post(&admin, "/guide/share", "name=Documents", 303);
+    assert_eq!(access("Documents"), "Every account read and write");
+    cli.run("export show Documents").assert_stdout("allow:   group:authenticated=write\n");
+
+    // The share's list still names every account, but no longer decides.
+    post(&admin, "/files/permissions?path=/Documents", "who0=ann&level0=read&only=on", 303);
+    assert_eq!(access("Documents"), "User ann read");
+    cli.run("export show Documents").assert_stdout("allow:   user:ann=read\n");
+
+    post(&admin, "/exports", "name=home&homes=on", 303);
+    let homes = access("home");
+    assert!(homes.ends_with(" own home folder only") && !homes.contains("write"), "{homes}");
+    cli.run("export show home").assert_stdout("allow:   only to their own home folders: ");
+
+    cli.all_ok(&["fs mkdir /public", "export create public /public"]);
+    let public = access("public");
+    assert!(public.contains("Everyone") && public.ends_with(" read"), "only its owner may write: {public}");
 }
 
 fn check_export_forms(admin: &Session) {
@@ -130,7 +162,8 @@ fn check_undo(admin: &Session, cluster: &Cluster) {
     let preview = started.between("location: ", '\r');
     admin.expect(&preview, &["What the rollback would change", "29.txt", "Undo the changes"]);
     post(admin, preview.split('?').next().unwrap(), "unused=", 409);
-    let undo = admin.request(&preview, &["-d", &admin.csrf]).between("location: ", '\r');
+    post(admin, &preview, "unused=", 400);
+    let undo = admin.request(&preview, &["-d", &admin.csrf, "-d", "confirm=confirm"]).between("location: ", '\r');
     admin.expect(&undo, &["What the rollback has changed", "Back to the incident"]);
     assert_eq!(cli.ok("fs cat /letters/29.txt").into_bytes(), text(29));
     cli.ok("fs stat /letters/kept");

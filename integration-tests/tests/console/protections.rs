@@ -22,11 +22,13 @@ impl Reply {
     }
 }
 
+#[track_caller]
 pub fn curl(url: &str, options: &[&str]) -> Reply {
     let output =
         Command::new("curl").args(["-qsSi", "--noproxy", "*", "-m", "60", url]).args(options).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let text = String::from_utf8(output.stdout).unwrap();
+    super::wording::check_page(url, &text);
     Reply { status: text.split(' ').nth(1).unwrap().parse().unwrap(), text }
 }
 

@@ -47,7 +47,7 @@ fn standby_serves_takes_over_and_hands_back() {
     console.request("/standby/test", &["-d", &console.csrf]);
     console.expect("/", &["End the test"]);
     on(&second, "rm -r a/data/moved; echo test >> a/data/note; mkdir a/data/made");
-    console.request("/standby/follow", &["-d", &console.csrf]);
+    console.request("/remedies/end_standby_test", &["-d", &console.csrf, "-d", "confirm=confirm"]);
     on(&second, "until_same $FIRST/expected a/data; holdfast cluster follow");
 
     first.cluster.node(1).kill().unwrap();

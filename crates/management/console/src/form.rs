@@ -8,10 +8,12 @@ use maud::{Markup, html};
 use serde::Deserialize;
 
 use crate::ui::{self, Tone};
-use crate::{Page, PageError, Result};
+use crate::{Page, PageError, Result, problem};
 
 /// The field that tells apart the forms of a page, which all post to its path.
 pub const SECTION: &str = "section";
+/// The control in which a user confirms an action that cannot be undone, and the word to type there.
+const CONFIRMATION: &str = "confirm";
 
 /// The values of a form by name, and why it was rejected. They may be secret, so there is no `Debug`.
 #[derive(Default, Deserialize)]
@@ -42,6 +44,19 @@ impl<'a> Frame<'a> {
     pub const fn new(title: &'a str, action: &'a str, method: &'a str, button: &'a str) -> Self {
         Self { title, action, method, button, confirm: None }
     }
+}
+
+/// The attributes in which `input` elements differ.
+struct Input<'a> {
+    kind: Option<&'a str>,
+    value: Option<&'a str>,
+    list: Option<&'a str>,
+    autocomplete: &'a str,
+    is_required: bool,
+}
+
+impl Input<'static> {
+    const TEXT: Self = Self { kind: None, value: None, list: None, autocomplete: "off", is_required: false };
 }
 
 impl Fields {
@@ -115,30 +130,97 @@ impl Fields {
         parse: impl FnOnce(&str) -> Result<T, E>,
     ) -> Result<Option<T>> {
         let parsed = self.optional(name).as_deref().map(parse).transpose();
-        parsed.map_err(|error| PageError::invalid(format!("{label}: {error}")))
+        parsed.map_err(|error| PageError::invalid(format!("{label}: {error}")).at(name))
     }
 
     pub fn is_checked(&self, name: &str) -> bool {
         self.values.contains_key(name)
     }
 
-    /// Returns the secret of [`new_secret`], if both entries match.
+    /// Returns the secret of [`Self::secret_twice`], if both entries match.
     pub fn new_secret(&self, name: &str) -> Result<&str> {
-        let differ = || PageError::invalid(format!("The two entries of the {name} differ. Enter it again."));
+        let differ = || PageError::invalid(format!("The two entries of the {name} differ. Enter it again.")).at(name);
         (self.exact(name) == self.exact(&format!("{name}_again"))).then(|| self.exact(name)).ok_or_else(differ)
+    }
+
+    /// Fails unless the user has typed the word that [`Self::confirmation`] asks for.
+    pub fn require_confirmation(&self) -> Result<()> {
+        if self.text(CONFIRMATION).eq_ignore_ascii_case(CONFIRMATION) {
+            return Ok(());
+        }
+        Err(PageError::invalid(format!("To go on, type `{CONFIRMATION}`. Nothing has been changed.")).at(CONFIRMATION))
+    }
+
+    /// Returns whether a [`Self::risky_checkbox`] is checked. Fails if it is, but has not been confirmed.
+    pub fn is_confirmed(&self, name: &str) -> Result<bool> {
+        if self.is_checked(name) { self.require_confirmation().map(|()| true) } else { Ok(false) }
     }
 
     /// A text control that may stay empty.
     pub fn input(&self, name: &str, label: &str, hint: &str) -> Markup {
-        let control = html! { input name=(name) value=(self.exact(name)) autocomplete="off" spellcheck="false"; };
-        ui::field(label, hint, control)
+        self.control(name, label, hint, &Input { value: Some(self.exact(name)), ..Input::TEXT })
     }
 
     /// A text control that must be filled.
     pub fn required(&self, name: &str, label: &str, hint: &str) -> Markup {
-        let control =
-            html! { input name=(name) value=(self.exact(name)) autocomplete="off" spellcheck="false" required; };
-        ui::field(label, hint, control)
+        self.control(name, label, hint, &Input { value: Some(self.exact(name)), is_required: true, ..Input::TEXT })
+    }
+
+    /// A text control that suggests the options of the `datalist` element with the ID `list`.
+    pub fn suggesting(&self, name: &str, label: &str, hint: &str, list: &str) -> Markup {
+        self.control(name, label, hint, &Input { value: Some(self.exact(name)), list: Some(list), ..Input::TEXT })
+    }
+
+    /// A control for a secret, which is never sent back to the browser.
+    pub fn secret(&self, name: &str, label: &str, hint: &str) -> Markup {
+        self.control(name, label, hint, &Input { kind: Some("password"), autocomplete: "new-password", ..Input::TEXT })
+    }
+
+    /// Two controls for choosing a secret. `name` is also its noun, such as `password`.
+    pub fn secret_twice(&self, name: &str, label: &str, hint: &str) -> Markup {
+        html! { (self.secret(name, label, hint)) (self.secret(&format!("{name}_again"), &format!("Repeat the {name}"), "")) }
+    }
+
+    /// A control for a file to upload.
+    pub fn file(&self, name: &str, label: &str, hint: &str, is_required: bool) -> Markup {
+        self.control(name, label, hint, &Input { kind: Some("file"), is_required, ..Input::TEXT })
+    }
+
+    /// The control in which the user confirms an action that cannot be undone. It is empty even after a rejection.
+    pub fn confirmation(&self, hint: &str) -> Markup {
+        self.control(CONFIRMATION, &format!("Type “{CONFIRMATION}” to go on"), hint, &Input::TEXT)
+    }
+
+    fn control(&self, name: &str, label: &str, hint: &str, input: &Input<'_>) -> Markup {
+        let error = self.error_id(name);
+        let control = html! {
+            input type=[input.kind] name=(name) value=[input.value] list=[input.list] autocomplete=(input.autocomplete)
+                spellcheck="false" required[input.is_required]
+                aria-invalid=[error.as_ref().map(|_| "true")] aria-describedby=[&error] autofocus[error.is_some()];
+        };
+        self.with_error(name, ui::field(label, hint, control))
+    }
+
+    /// Returns the ID of the element that shows the error of a control, if the control has one.
+    fn error_id(&self, name: &str) -> Option<String> {
+        let is_affected = self.error.as_ref()?.controls.iter().any(|control| control == name);
+        is_affected.then(|| format!("error-{}", web::name::encode(name.as_bytes())))
+    }
+
+    /// Puts the error of the control `name`, if it has one, below `field`. It includes the advice that concerns controls.
+    pub fn with_error(&self, name: &str, field: Markup) -> Markup {
+        let Some((id, error)) = self.error_id(name).zip(self.error.as_ref()) else { return field };
+        html! {
+            div {
+                (field)
+                div.invalid id=(id) role="alert" {
+                    (problem::text(&error.message))
+                    @for remedy in error.remedies.iter().filter(|remedy| remedy.option().is_some()) {
+                        div { (problem::text(&remedy.description())) }
+                    }
+                }
+            }
+        }
     }
 
     pub fn hidden(&self, name: &str) -> Markup {
@@ -146,37 +228,48 @@ impl Fields {
     }
 
     pub fn checkbox(&self, name: &str, label: &str) -> Markup {
-        html! { label.check { input type="checkbox" name=(name) checked[self.is_checked(name)]; (label) } }
+        let error = self.error_id(name);
+        let control = html! {
+            input type="checkbox" name=(name) checked[self.is_checked(name)]
+                aria-invalid=[error.as_ref().map(|_| "true")] aria-describedby=[&error] autofocus[error.is_some()];
+        };
+        self.with_error(name, html! { label.check { (control) (label) } })
+    }
+
+    /// A checkbox that accepts a loss or an outage. Checking it reveals a [`Self::confirmation`], whose hint is `risk`.
+    pub fn risky_checkbox(&self, name: &str, label: &str, risk: &str) -> Markup {
+        html! { div.risky { (self.checkbox(name, label)) div.confirmation { (self.confirmation(risk)) } } }
     }
 
     /// A choice among `options`, each a value and its label.
     pub fn select(&self, name: &str, label: &str, hint: &str, options: &[(&str, &str)]) -> Markup {
+        let error = self.error_id(name);
         let control = html! {
-            select name=(name) {
+            select name=(name) aria-invalid=[error.as_ref().map(|_| "true")] aria-describedby=[&error] autofocus[error.is_some()] {
                 @for (value, text) in options { option value=(value) selected[*value == self.exact(name)] { (text) } }
             }
         };
-        ui::field(label, hint, control)
+        self.with_error(name, ui::field(label, hint, control))
     }
 
-    /// The error, if there is one. It takes the focus, so that the browser scrolls to it.
-    pub fn error(&self) -> Markup {
-        html! {
-            @if let Some(error) = &self.error {
-                div.rejection tabindex="-1" autofocus { (ui::alert(Tone::Bad, ui::message(&error.message))) }
-            }
-        }
+    /// The error with its remedies, if there is one. It takes the focus, so that the browser scrolls to it. If a control of
+    /// the form says all of that already, the stylesheet hides this copy.
+    pub fn error<'a>(&self, page: impl Into<Option<&'a Page>>) -> Markup {
+        let Some(error) = &self.error else { return Markup::default() };
+        let fits_a_control = error.remedies.iter().all(|remedy| remedy.option().is_some());
+        let body = html! { (problem::text(&error.message)) (problem::remedies(page.into(), &error.remedies)) };
+        html! { div.rejection.brief[fits_a_control] tabindex="-1" autofocus { (ui::alert(Tone::Bad, body)) } }
     }
 
     /// The whole form in a card, or only its error if the user may not submit it.
     pub fn card(&self, page: &Page, frame: &Frame<'_>, controls: Markup) -> Markup {
         if !page.may(frame.method) {
-            return self.error();
+            return self.error(page);
         }
         let form = html! {
             form method="post" action=(frame.action) data-confirm=[frame.confirm] {
                 (page.csrf())
-                (self.error())
+                (self.error(page))
                 (controls)
                 button.primary { (frame.button) }
             }
@@ -187,7 +280,7 @@ impl Fields {
     /// Like [`Self::card`], for a form that is of no use without its secrets.
     pub fn confidential_card(&self, page: &Page, frame: &Frame<'_>, controls: Markup) -> Markup {
         match page.require_confidential() {
-            Err(refusal) if page.may(frame.method) => ui::card(frame.title, html! { p { (refusal.message) } }),
+            Err(refusal) if page.may(frame.method) => ui::card(frame.title, html! { p { (refusal.render(page)) } }),
             _ => self.card(page, frame, controls),
         }
     }
@@ -206,14 +299,4 @@ pub fn section(name: &str) -> Markup {
 
 pub fn unknown_section() -> PageError {
     PageError::invalid("This page has no such form.")
-}
-
-/// A control for a secret, which is never sent back to the browser.
-pub fn secret(name: &str, label: &str, hint: &str) -> Markup {
-    ui::field(label, hint, html! { input type="password" name=(name) autocomplete="new-password"; })
-}
-
-/// Two controls for choosing a secret. `name` is also its noun, such as `password`.
-pub fn new_secret(name: &str, label: &str, hint: &str) -> Markup {
-    html! { (secret(name, label, hint)) (secret(&format!("{name}_again"), &format!("Repeat the {name}"), "")) }
 }

@@ -39,7 +39,7 @@ pub fn page(page: &Page, title: &str, actions: &Markup, notice: Option<&str>, bo
 /// Renders an error. If the request can be repeated, a page that is unavailable reloads until it is available.
 pub fn error(page: &Page, error: &PageError, is_repeatable: bool) -> Response {
     let tone = if error.status.is_server_error() { Tone::Bad } else { Tone::Warn };
-    let message = html! { div.error { (ui::alert(tone, ui::message(&error.message))) } };
+    let message = html! { div.error { (ui::alert(tone, error.render(page))) } };
     let body = if is_repeatable && error.status.is_server_error() { ui::live("error", message) } else { message };
     (error.status, page.render(error.title, body)).into_response()
 }

@@ -7,6 +7,7 @@
 //! - `service` starts the listener and issues `links`; `login` redeems them, and opens `sessions`.
 //! - `setup` has the form with which a node that has no cluster gets one.
 //! - `guard` checks every request: host, session, origin and CSRF token.
+//! - `problem` words errors, alerts and notes. Commands and their options appear only inside `ui::shell`.
 //! - `pages` has a module for each tab of the `navigation`. A handler receives a `Page` and builds on `ui`.
 
 mod chart;
@@ -20,6 +21,7 @@ mod login;
 mod navigation;
 mod page;
 mod pages;
+mod problem;
 mod prompts;
 mod service;
 mod sessions;

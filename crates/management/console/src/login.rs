@@ -200,12 +200,14 @@ pub fn sign_in_page(app: &App, headers: &HeaderMap, reason: &str) -> Response {
                 (ui::field("Password", "", password))
                 p { button.primary { (TITLE) } }
             }
-            p.muted { (ui::message("Without a password, run `holdfast console` and open the link that it prints.")) }
+            (ui::shell_command("Without a password, open the link that this prints:", "holdfast console"))
         }
     } else if (app.environment.is_unjoined)() {
         setup::ask_for_link()
     } else {
-        ui::empty(TITLE, ui::message(&format!("{reason} Run `holdfast console` and open the link that it prints.")))
+        let command =
+            ui::open_shell(html! { p { "Open the link that this prints:" } (ui::command("holdfast console")) });
+        ui::empty(TITLE, html! { (ui::message(reason)) (command) })
     };
     (StatusCode::UNAUTHORIZED, layout::standalone(TITLE, &body)).into_response()
 }

@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use types::Principal;
 use wire::v1;
 
-use crate::form::{self, Fields};
+use crate::form::Fields;
 use crate::links::Grant;
 use crate::login::{SPENT_LINK, Visitor};
 use crate::pages::guide;
@@ -102,13 +102,13 @@ fn render(fields: &Fields) -> Response {
         h2 { (TITLE) }
         form.setup method="post" action=(PATH) {
             (fields.hidden("token"))
-            (fields.error())
+            (fields.error(None))
             (purpose(fields, "new", "Start a new file server"))
             (purpose(fields, "recover", "Recover a lost one from its backup"))
             (purpose(fields, "join", "Join the cluster of another server"))
             div.unless-joining {
                 (fields.input("user", "Name of the first admin", "It is only for this console, and has no files."))
-                (form::new_secret("password", "Password", password_hint))
+                (fields.secret_twice("password", "Password", password_hint))
             }
             div.if-joining { (fields.input("join_token", "Join token", token_hint)) }
             p { button.primary { "Continue" } }
@@ -123,7 +123,9 @@ fn purpose(fields: &Fields, value: &str, label: &str) -> Markup {
 
 /// Returns the page for a browser that has no setup link, on a server that has not been set up.
 pub fn ask_for_link() -> Markup {
-    let advice =
-        "Open the link that the installation has printed. For a new one, run `sudo holdfast console` on the server.";
-    ui::empty("This server has not been set up", ui::message(advice))
+    let advice = html! {
+        "Open the link that the installation has printed."
+        (ui::open_shell(html! { p { "For a new link, run this on the server:" } (ui::command("sudo holdfast console")) }))
+    };
+    ui::empty("This server has not been set up", advice)
 }

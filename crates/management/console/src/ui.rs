@@ -30,7 +30,7 @@ pub fn alert(tone: Tone, text: impl Render) -> Markup {
     html! { div class={ "alert " (tone) } role=(role) { (text) } }
 }
 
-/// A message from the API, in which text between backticks is shown as code.
+/// A hint or an opaque message from the API, in which text between backticks is shown as code.
 pub fn message(text: &str) -> Markup {
     html! {
         @for (index, part) in web::name::display(text.as_bytes()).split('`').enumerate() {
@@ -138,7 +138,28 @@ pub fn field(label: impl Render, hint: &str, control: impl Render) -> Markup {
     html! { label.field { span { (label) } (control) @if !hint.is_empty() { small { (message(hint)) } } } }
 }
 
-/// A shell command, which one click selects.
+/// A fold for what is meant for a shell. Commands and their options appear nowhere else.
+pub fn shell(body: Markup) -> Markup {
+    shell_fold(&body, false)
+}
+
+/// Like [`shell`], but unfolded, for a page on which the shell is the only way on.
+pub fn open_shell(body: Markup) -> Markup {
+    shell_fold(&body, true)
+}
+
+fn shell_fold(body: &Markup, is_open: bool) -> Markup {
+    // A live region keeps a fold open by its ID.
+    let id = hex::encode(&blake3::hash(body.0.as_bytes()).as_bytes()[..4]);
+    html! { details.shell id={ "shell-" (id) } open[is_open] { summary { "In a shell" } (body) } }
+}
+
+/// A [`shell`] fold with one command, and a sentence that says what it is for.
+pub fn shell_command(purpose: &str, text: &str) -> Markup {
+    shell(html! { p { (purpose) } (command(text)) })
+}
+
+/// A command or another text to copy, which one click selects.
 pub fn command(text: &str) -> Markup {
     html! { pre.command { (web::name::display(text.as_bytes())) } }
 }

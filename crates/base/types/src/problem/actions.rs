@@ -297,6 +297,8 @@ actions! {
         Means::Command("holdfast cluster promote --force"), destructive: true, guide: "standby.md";
 
     // Accounts, exports and addresses
+    EnableBilling = enable_billing(), "To get invoices and sponsor slots, turn billing on.",
+        Means::Command("holdfast billing update --enable");
     RenewUser = renew_user(user: User), "Issue a new certificate for {user}, and hand it over.",
         Means::Command("holdfast user renew {user} --output DIR");
     ExtendAccount = extend_account(user: User), "Extend the account of {user} by a year.",

@@ -7,7 +7,7 @@ use wire::v1;
 
 use super::names::{self, Namesakes, SUGGESTIONS_MAX};
 use crate::form::Fields;
-use crate::{Page, PageError, Result, ui};
+use crate::{Page, PageError, Result};
 
 /// The control of an existing entry is named by this and the entry's `who`.
 const ENTRY_PREFIX: &str = "entry.";
@@ -36,8 +36,9 @@ impl Changes {
             }
         }
         for row in 0..NEW_ROWS {
-            if let Some(text) = fields.optional(&format!("who{row}")) {
-                let who = Box::pin(qualify(page, text)).await?;
+            let control = format!("who{row}");
+            if let Some(text) = fields.optional(&control) {
+                let who = Box::pin(qualify(page, text)).await.map_err(|error| error.at(&control))?;
                 changes.set.push(v1::AclEntry { who, level: fields.text(&format!("level{row}")).to_owned() });
             }
         }
@@ -90,12 +91,8 @@ pub fn controls(fields: &Fields, entries: &[v1::AclEntry]) -> Markup {
             p.muted { "A user's own entry decides. Otherwise the user gets the most that any of their groups allows." }
         }
         @for row in 0..NEW_ROWS {
-            @let who = format!("who{row}");
             div.grant {
-                (ui::field("Group or user", "", html! {
-                    input name=(who) value=(fields.exact(&who)) list="trustees" placeholder="Add a name"
-                        autocomplete="off" spellcheck="false";
-                }))
+                (fields.suggesting(&format!("who{row}"), "Group or user", "", "trustees"))
                 (fields.select(&format!("level{row}"), "Access", "", &LEVELS))
             }
         }
@@ -115,6 +112,21 @@ fn entry_control(fields: &Fields, entry: &v1::AclEntry) -> Markup {
 pub fn summary(entries: &[v1::AclEntry]) -> Markup {
     html! {
         @for entry in entries { div { (label(&entry.who)) " " span.muted { (level_label(&entry.level).to_lowercase()) } } }
+    }
+}
+
+/// Says who has access to a share, and which.
+pub fn of_share(export: &v1::Export) -> Markup {
+    let entries = &export.effective_access;
+    let who = |who: &str| if who == "everyone" && entries.len() == 1 { "Everyone".to_owned() } else { label(who) };
+    let level = |level: &str| match (export.homes, level) {
+        (true, "write") => "own home folder only".to_owned(),
+        (true, "read") => "own home folder only, read-only".to_owned(),
+        _ => level_label(level).to_lowercase(),
+    };
+    html! {
+        @for entry in entries { div { (who(&entry.who)) " " span.muted { (level(&entry.level)) } } }
+        @if entries.is_empty() { span.muted { "nobody" } }
     }
 }
 

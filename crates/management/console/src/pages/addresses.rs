@@ -32,7 +32,7 @@ pub async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {
     };
     match Box::pin(adding).await {
         Ok(address) => Ok(page.redirect("/addresses", format!("Added address {address}."))),
-        Err(error) => render(&page, &fields.rejected(error)).await,
+        Err(error) => render(&page, &fields.rejected(error.at("address"))).await,
     }
 }
 
@@ -46,7 +46,7 @@ pub async fn update(page: Page, Path(ip): Path<String>, Form(fields): Form<Field
     let updated = page.api().addresses().update(request).await.map(tonic::Response::into_inner);
     Ok(match updated {
         Ok(updated) => page.redirect("/addresses", format!("The address is now {}.", updated.address)),
-        Err(status) => render_edit(&page, &ip, &fields.rejected(status.into())),
+        Err(status) => render_edit(&page, &ip, &fields.rejected(PageError::from(status).at("address"))),
     })
 }
 
@@ -93,7 +93,7 @@ async fn render(page: &Page, fields: &Fields) -> PageResult {
             (fields.checkbox("take_shares", "Move the SMB shares to it. Their clients must connect to the new address."))
         }
     };
-    let form = if is_offered { fields.card(page, &ADD_ADDRESS, controls) } else { fields.error() };
+    let form = if is_offered { fields.card(page, &ADD_ADDRESS, controls) } else { fields.error(page) };
     Ok(fields.respond(page.render("Addresses", html! { (ui::live("addresses", list)) (form) })))
 }
 

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 
 use maud::{Markup, html};
+use types::problem::Problem;
 use web::format;
 use wire::v1;
 
 use super::browser::location::number;
 use super::names::Names;
 use crate::ui::{self, Tone};
-use crate::{Page, PageResult};
+use crate::{Page, PageResult, problem};
 
 const EVENTS_PER_PAGE: u32 = 50;
 
@@ -49,5 +50,5 @@ pub async fn log(page: Page) -> PageResult {
 
 fn result(record: &v1::AuditRecord) -> Markup {
     let Some(error) = &record.error else { return html! { (ui::badge(Tone::Good, "ok")) (record.repetitions()) } };
-    html! { (ui::badge(Tone::Bad, "rejected")) " " span.muted { (ui::message(&error.message)) } (record.repetitions()) }
+    html! { (ui::badge(Tone::Bad, "rejected")) " " span.muted { (problem::text(&Problem::from(error).text)) } (record.repetitions()) }
 }

@@ -29,7 +29,7 @@ async fn unused(page: &Page, node: u64) -> Result<Vec<UnusedDisk>> {
 /// Makes the disk that is mounted at `dir` a volume of a node. The node 0 is this one.
 pub async fn add(page: &Page, node: u64, dir: &str) -> Result<()> {
     if dir.is_empty() {
-        return Err(PageError::invalid("Choose a disk."));
+        return Err(PageError::invalid("Choose a disk.").at("dir"));
     }
     page.api().nodes().add_volume(v1::AddVolumeRequest { node, dir: dir.to_owned(), disk_class: None }).await?;
     Ok(())
@@ -42,7 +42,7 @@ fn describe(disk: &UnusedDisk) -> String {
 
 /// Returns the control `dir`, which selects one of `disks`, and says why the others cannot be used.
 fn choices(fields: &Fields, disks: &[UnusedDisk]) -> Markup {
-    html! {
+    let choices = html! {
         @for disk in disks {
             label.check.muted[!disk.problem.is_empty()] {
                 input type="radio" name="dir" value=(disk.dir) checked[fields.exact("dir") == disk.dir]
@@ -54,30 +54,29 @@ fn choices(fields: &Fields, disks: &[UnusedDisk]) -> Markup {
             }
         }
         p.muted { @if disks.is_empty() { "There is no unused disk. " } (ui::message(HOW_TO_OFFER)) }
-    }
+    };
+    fields.with_error("dir", choices)
 }
 
 /// Starts to replace or remove the chosen disk, and returns the notice.
 pub async fn replace(page: &Page, node: u64, fields: &Fields) -> Result<String> {
     let (volume, dir) = (fields.text("volume").to_owned(), fields.exact("dir").to_owned());
-    let accept_loss = fields.is_checked("accept_loss");
     if volume.is_empty() || !fields.is_checked("dir") {
-        return Err(PageError::invalid("Choose the old disk, and what replaces it."));
+        return Err(PageError::invalid("Choose the old disk, and what replaces it.").at(if volume.is_empty() {
+            "volume"
+        } else {
+            "dir"
+        }));
     }
+    let accept_loss = fields.is_confirmed("accept_loss")?;
     if dir.is_empty() {
         let request = v1::RetireVolumeRequest { node, volume, accept_loss };
-        page.api().nodes().retire_volume(request).await.map_err(advise)?;
+        page.api().nodes().retire_volume(request).await?;
         return Ok("The disk is being emptied. Keep it until it is no longer listed.".to_owned());
     }
     let request = v1::ReplaceVolumeRequest { node, volume, dir, disk_class: None, accept_loss };
-    let job = page.api().nodes().replace_volume(request).await.map_err(advise)?.into_inner();
+    let job = page.api().nodes().replace_volume(request).await?.into_inner();
     Ok(format!("Job {} fills the new disk. Keep the old one until it is no longer listed.", job.name))
-}
-
-/// Names the form's checkbox where a refusal names the CLI's option.
-fn advise(status: tonic::Status) -> PageError {
-    let error = PageError::from(status);
-    PageError { message: error.message.replace("--accept-loss", "the checkbox below"), ..error }
 }
 
 /// Returns both forms. `submitted` is the one that was rejected, if any.
@@ -99,7 +98,7 @@ pub async fn cards(page: &Page, action: &str, node: &NodeStatus, submitted: &Fie
             (choices(fields, &disks))
         })
     } else {
-        ui::card("Add a disk", html! { (fields.error()) (choices(fields, &disks)) })
+        ui::card("Add a disk", html! { (fields.error(page)) (choices(fields, &disks)) })
     };
     html! {
         @if let Some(failure) = failure { (ui::alert(ui::Tone::Warn, ui::message(&failure))) }
@@ -108,8 +107,12 @@ pub async fn cards(page: &Page, action: &str, node: &NodeStatus, submitted: &Fie
 }
 
 fn replacement_card(page: &Page, action: &str, node: &NodeStatus, disks: &[UnusedDisk], submitted: &Fields) -> Markup {
+    // The button of a remedy names the old disk in the query.
+    let old = page.query_text("old");
+    let named = node.volumes.iter().find(|volume| !old.is_empty() && (volume.dir == old || volume.volume == old));
     let failed = node.failed_volumes.first().map_or("", |failed| &failed.volume);
-    let initial = Fields::of(&[("volume", failed)]);
+    let initial = Fields::of(&[("volume", named.map_or(failed, |volume| &volume.volume))])
+        .checked("accept_loss", page.query_text("lost") == "disk");
     let fields = submitted.section_or(REPLACE, &initial);
     let label = |volume: &v1::VolumeStatus| {
         let name = if volume.dir.is_empty() { &volume.volume } else { &volume.dir };
@@ -122,9 +125,13 @@ fn replacement_card(page: &Page, action: &str, node: &NodeStatus, disks: &[Unuse
         (form::section(REPLACE))
         (fields.select("volume", "Old disk", "", &old))
         h3 { "New disk" }
-        label.check { input type="radio" name="dir" value="" required; "None: move its data to the other disks" }
+        label.check { input type="radio" name="dir" value="" checked[fields.is_checked("dir") && fields.exact("dir").is_empty()] required; "None: move its data to the other disks" }
         (choices(fields, disks))
-        (fields.checkbox("accept_loss", "If the old disk has failed, give up the data that only it has"))
+        (fields.risky_checkbox(
+            "accept_loss",
+            "If the old disk has failed, give up the data that only it has",
+            "Data that is given up can come back only from a backup.",
+        ))
         @if !node.failed_volumes.is_empty() {
             p.muted { "Files that are given up can be restored from " a href="/backups" { "Backups" } "." }
         }

@@ -1,6 +1,7 @@
 //! The file audit: who has done what to which files, newest event first.
 
 use maud::{Markup, Render, html};
+use types::problem::{Problem, Remedy};
 use types::{FileAction, Timestamp};
 use web::format;
 use wire::v1;
@@ -8,7 +9,7 @@ use wire::v1;
 use super::browser::location::unescape;
 use crate::form::Fields;
 use crate::ui::{self, Tone};
-use crate::{Page, PageResult, Result};
+use crate::{Page, PageResult, Result, problem};
 
 pub const PATH: &str = "/audit/files";
 const FILTERS: [&str; 5] = ["path", "user", "address", "action", "since"];
@@ -37,7 +38,7 @@ pub async fn show(page: Page) -> PageResult {
             Markup::default()
         }
     };
-    Ok(fields.respond(page.render("File activity", html! { (filters(&fields)) (found) })))
+    Ok(fields.respond(page.render("File activity", html! { (filters(&page, &fields)) (found) })))
 }
 
 async fn fetch(page: &Page, fields: &Fields) -> Result<v1::ListFileEventsResponse> {
@@ -64,13 +65,13 @@ async fn fetch(page: &Page, fields: &Fields) -> Result<v1::ListFileEventsRespons
     Ok(found)
 }
 
-fn filters(fields: &Fields) -> Markup {
+fn filters(page: &Page, fields: &Fields) -> Markup {
     let mut actions = vec![("", "Any")];
     actions.extend(FileAction::ALL.iter().map(|action| (action.name(), action.name())));
     html! {
         section.card {
             form action=(PATH) {
-                (fields.error())
+                (fields.error(page))
                 div.fields {
                     (fields.input("path", "Path", "Includes everything beneath it."))
                     (fields.input("user", "User", "An account, a client or a UID."))
@@ -89,7 +90,7 @@ fn events(page: &Page, fields: &Fields, found: &v1::ListFileEventsResponse) -> M
     let newest = format!("{PATH}?{}", query.join("&"));
     let has_more = !found.next_page_token.is_empty();
     html! {
-        @if let Some(status) = &found.status { (gap(status)) }
+        @if let Some(status) = &found.status { (gap(page, status)) }
         @if !found.events.is_empty() {
             (table(&found.events))
         } @else if has_more {
@@ -107,10 +108,10 @@ fn events(page: &Page, fields: &Fields, found: &v1::ListFileEventsResponse) -> M
 }
 
 /// Says which changes are missing, if any.
-fn gap(status: &v1::FileAuditStatus) -> Markup {
-    let off = "The file audit is off. Turn it on with `holdfast audit --files --set-size 1GiB`.";
+fn gap(page: &Page, status: &v1::FileAuditStatus) -> Markup {
+    let off = Problem::opaque("The file audit is off.").remedy(Remedy::enlarge_file_audit("1GiB"));
     match status.complete_since {
-        _ if status.bytes_max == 0 => ui::alert(Tone::Warn, ui::message(off)),
+        _ if status.bytes_max == 0 => ui::alert(Tone::Warn, problem::note(page, off)),
         Some(time) => ui::alert(Tone::Info, html! { "Changes before " (ui::time(time.seconds)) " may be missing." }),
         None => Markup::default(),
     }

@@ -3,42 +3,36 @@
 use axum::extract::Path;
 use maud::{Markup, html};
 use pulldown_cmark::{Event, HeadingLevel, Options, Parser, Tag};
-use wire::{AlertCode, v1};
 
 use crate::{Page, PageError, PageResult};
 
-const RUNBOOKS: &str = include_str!("../../../../../docs/runbooks.md");
-/// The name and the text of each guide.
-const GUIDES: [(&str, &str); 3] = [
-    ("runbooks", RUNBOOKS),
-    ("alerts", include_str!("../../../../../docs/alerts.md")),
-    ("disaster-recovery", include_str!("../../../../../docs/disaster-recovery.md")),
-];
-/// The anchor of each runbook, and the alerts that it answers.
-const ANSWERS: [(&str, &[AlertCode]); 10] = [
-    ("lost-quorum", &[AlertCode::NoQuorum]),
-    ("an-older-data-directory", &[AlertCode::MetadataReverted]),
-    ("diverged-metadata", &[AlertCode::NodeDiverged]),
-    ("held-blocks", &[AlertCode::BlocksHeld]),
-    ("damaged-metadata", &[AlertCode::MetadataDamaged]),
-    ("lost-blocks", &[AlertCode::BlocksLost]),
-    (
-        "a-full-cluster",
-        &[AlertCode::VolumeFull, AlertCode::VolumeNearlyFull, AlertCode::DataDirFull, AlertCode::DataDirNearlyFull],
-    ),
-    ("a-full-site", &[AlertCode::SiteFull, AlertCode::SiteNearlyFull]),
-    ("a-wrong-clock", &[AlertCode::ClockJumped, AlertCode::ClusterTimeAhead, AlertCode::ClockSkewed]),
-    ("ransomware", &[AlertCode::RansomwareSuspected]),
-];
-
-/// Returns the URL of the runbook that answers an alert, if one does.
-pub fn runbook(alert: &v1::Alert) -> Option<String> {
-    let (anchor, _) = ANSWERS.into_iter().find(|(_, codes)| codes.iter().any(|code| alert.is(*code)))?;
-    Some(format!("/help/runbooks#{anchor}"))
+macro_rules! guides {
+    ($($name:literal),+) => { &[$(($name, include_str!(concat!("../../../../../docs/", $name, ".md")))),+] };
 }
 
+/// The name and the text of each guide.
+const GUIDES: &[(&str, &str)] = guides![
+    "addresses",
+    "alerts",
+    "disaster-recovery",
+    "first-day",
+    "nodes",
+    "placement",
+    "policies",
+    "pools",
+    "restore",
+    "retention",
+    "runbooks",
+    "semantics",
+    "sites",
+    "sizing",
+    "smb",
+    "standby",
+    "upgrades"
+];
+
 pub async fn show(page: Page, Path(name): Path<String>) -> PageResult {
-    let found = GUIDES.into_iter().find(|(other, _)| *other == name);
+    let found = GUIDES.iter().find(|(other, _)| *other == name);
     let (_, text) = found.ok_or_else(|| PageError::not_found("There is no such guide."))?;
     let (title, body) = text.split_once('\n').unwrap_or_default();
     Ok(page.render(title.trim_start_matches("# "), html! { article.card.guide { (markdown(body)) } }))
@@ -64,7 +58,7 @@ fn content(events: &mut Parser<'_>) -> Markup {
 }
 
 fn element(tag: &Tag<'_>, inner: &Markup) -> Markup {
-    let anchor = || inner.0.to_lowercase().replace(' ', "-");
+    let anchor = || inner.0.to_lowercase().replace(' ', "-").replace([',', '\'', ':'], "");
     match tag {
         Tag::Paragraph => html! { p { (inner) } },
         Tag::Heading { level: HeadingLevel::H2, .. } => html! { h2 id=(anchor()) { (inner) } },
@@ -80,14 +74,14 @@ fn element(tag: &Tag<'_>, inner: &Markup) -> Markup {
         Tag::Strong => html! { strong { (inner) } },
         Tag::Emphasis => html! { em { (inner) } },
         Tag::Link { dest_url, .. } => {
-            html! { @if let Some(url) = local_url(dest_url) { a href=(url) { (inner) } } @else { (inner) } }
+            html! { @if let Some(local) = url(dest_url) { a href=(local) { (inner) } } @else { (inner) } }
         }
         _ => inner.clone(),
     }
 }
 
-/// Returns where the console serves the target of a link, if it does.
-fn local_url(target: &str) -> Option<String> {
+/// Returns where the console serves the target of a link in a guide, such as `runbooks.md#ransomware`, if it does.
+pub fn url(target: &str) -> Option<String> {
     if target.starts_with('#') {
         return Some(target.to_owned());
     }
@@ -97,15 +91,18 @@ fn local_url(target: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use types::problem::Action;
+
     use super::*;
 
     #[test]
-    fn every_link_of_an_alert_leads_to_a_runbook() {
-        let page = markdown(RUNBOOKS).into_string();
-        for (anchor, _) in ANSWERS {
-            assert!(page.contains(&format!("<h2 id=\"{anchor}\">")), "{anchor}");
+    fn every_guide_of_a_remedy_is_built_in_and_has_its_anchor() {
+        for guide in Action::ALL.iter().filter_map(|action| action.definition().guide) {
+            let (name, anchor) = guide.split_once(".md").unwrap();
+            assert_eq!(url(guide), Some(format!("/help/{name}{anchor}")));
+            let page = markdown(GUIDES.iter().find(|(other, _)| *other == name).unwrap().1).into_string();
+            assert!(anchor.strip_prefix('#').is_none_or(|id| page.contains(&format!(" id=\"{id}\">"))), "{guide}");
+            assert!(!page.contains(".md\""), "{name} links to a page that the console does not have");
         }
-        assert!(page.contains("href=\"/help/disaster-recovery\"") && !page.contains(".md\""));
-        assert_eq!(runbook(&AlertCode::NoQuorum.alert("", "")).unwrap(), "/help/runbooks#lost-quorum");
     }
 }

@@ -1,7 +1,7 @@
 //! Join tokens, and the page of a node: its disks, its mode and its removal.
 
 use axum::extract::{Form, Path};
-use axum::response::Response;
+use axum::response::{IntoResponse as _, Redirect, Response};
 use maud::{Markup, html};
 use wire::v1::{self, NodeMode};
 
@@ -27,13 +27,24 @@ pub async fn create_token(page: Page) -> PageResult {
             p { "Install Holdfast on the new server, and open the link that it prints. Choose to join a cluster, and paste this token:" }
             pre.name.command #token { (token) }
             p { button type="button" data-copy="token" { "Copy token" } }
-            p { "Or run this there, with an empty directory for DIR:" }
-            pre.name #command { "holdfastd --data-dir DIR --join " (token) }
+            (ui::shell(html! {
+                p { "Or run this there, with an empty directory for DIR:" }
+                pre.name #command { "holdfastd --data-dir DIR --join " (token) }
+            }))
         }
         p.muted { "The token admits one node within 24 hours. Keep it secret; it cannot be shown again." }
         a.button.primary href="/nodes" { "Done" }
     };
     Ok(page.render("Add a node", ui::card("Join token", body)))
+}
+
+/// Leads to the disks of the only node, or lets the user choose a node.
+pub async fn choose_node(page: Page) -> PageResult {
+    let cluster = page.api().cluster().status(v1::ClusterStatusRequest {}).await?.into_inner();
+    Ok(match cluster.nodes.len() {
+        1 => Redirect::to(&format!("/nodes/{}#disks", cluster.answered_by)).into_response(),
+        _ => page.redirect("/nodes", "Press Manage beside the node that gets the disk."),
+    })
 }
 
 pub async fn show(page: Page, Path(id): Path<u64>) -> PageResult {
@@ -70,16 +81,18 @@ async fn set_mode(page: &Page, id: u64, node_name: &str, fields: &Fields) -> Res
         "in-service" => (NodeMode::InService, false, "is in service."),
         "maintenance" => (
             NodeMode::Maintenance,
-            fields.is_checked("force"),
+            fields.is_confirmed("force")?,
             "is in maintenance. Stop it once its floating addresses, if any, have moved.",
         ),
         "draining" => (NodeMode::Draining, false, "is draining."),
         REMOVING if fields.text("name") == node_name => (
             NodeMode::Removing,
             fields.is_checked("accept_loss"),
-            "will be removed once it is drained. Its disks hold keys, so then run `holdfast cluster rotate-ca`.",
+            "will be removed once it is drained. Its disks hold keys, so then replace the certificate authority, at the end of this page.",
         ),
-        REMOVING => return Err(PageError::invalid(format!("To remove this node, enter its name: {node_name}."))),
+        REMOVING => {
+            return Err(PageError::invalid(format!("To remove this node, enter its name: {node_name}.")).at("name"));
+        }
         _ => return Err(PageError::invalid("Choose what to do with the node.")),
     };
     page.api().nodes().set_mode(v1::SetNodeModeRequest { node: id, mode: mode.into(), force }).await?;
@@ -89,7 +102,8 @@ async fn set_mode(page: &Page, id: u64, node_name: &str, fields: &Fields) -> Res
 async fn render(page: &Page, id: u64, node: &v1::NodeStatus, fields: &Fields) -> Response {
     let action = format!("/nodes/{id}");
     let initial =
-        Fields::of(&[("mode", if node.mode() == NodeMode::InService { "maintenance" } else { "in-service" })]);
+        Fields::of(&[("mode", if node.mode() == NodeMode::InService { "maintenance" } else { "in-service" })])
+            .checked("accept_loss", page.query_text("lost") == "node");
     let (change, removal) = match fields.text("mode") {
         REMOVING => (&initial, fields),
         "" if !fields.is_rejected() || fields.is_checked(form::SECTION) => (&initial, &initial),
@@ -103,7 +117,7 @@ async fn render(page: &Page, id: u64, node: &v1::NodeStatus, fields: &Fields) ->
     let body = html! {
         (ui::live("node", html! { section.card { (ui::facts(&facts)) } (nodes::disks(std::slice::from_ref(node))) }))
         (disk_forms)
-        div.columns { (change_form(page, &action, change)) (removal_form(page, &action, removal)) }
+        div.columns { (change_form(page, &action, change)) div #removal { (removal_form(page, &action, removal)) } }
     };
     fields.respond(page.render(&format!("Node {}", name(node)), body))
 }
@@ -114,7 +128,7 @@ fn change_form(page: &Page, action: &str, fields: &Fields) -> Markup {
     let hint = "In maintenance, a node keeps its data and vote however long it is down.";
     let controls = html! {
         (fields.select("mode", "Mode", hint, &MODES))
-        (fields.checkbox("force", "Enter maintenance even if stopping the node would interrupt service"))
+        (fields.risky_checkbox("force", "Enter maintenance even if stopping the node would interrupt service", "Files may be unavailable until it is back."))
     };
     fields.card(page, &frame, controls)
 }

@@ -12,7 +12,7 @@ mod disks;
 mod exports;
 mod file_audit;
 pub mod guide;
-mod help;
+pub mod help;
 mod incident;
 mod inventory;
 mod jobs;
@@ -24,6 +24,7 @@ mod open_files;
 mod overview;
 mod policies;
 mod quotas;
+pub mod remedy;
 mod schedules;
 mod shares;
 mod sites;
@@ -43,10 +44,10 @@ pub fn routes() -> Router<App> {
         .route("/", get(overview::overview))
         .route("/nodes", get(nodes::nodes))
         .route("/nodes/token", post(membership::create_token))
+        .route("/nodes/disks", get(membership::choose_node))
         .route("/nodes/{id}", get(membership::show).post(membership::submit))
         .route("/standby", get(standby::checks))
         .route("/standby/test", post(standby::start_test))
-        .route("/standby/follow", post(standby::end_test))
         .route("/activity", get(activity::show))
         .route("/space", get(space::directories))
         .route("/space/capacity", get(capacity::show))
@@ -68,6 +69,7 @@ pub fn routes() -> Router<App> {
         .route(incident::PATH, get(incident::show).post(incident::block))
         .route(incident::DISMISS_PATH, post(incident::dismiss))
         .route("/help/{name}", get(help::show))
+        .route(remedy::ROUTE, get(remedy::show).post(remedy::submit))
         .route("/quotas", get(quotas::list).post(quotas::set))
         .route("/quotas/{kind}/{id}/delete", post(quotas::delete))
         .route("/schedules", get(schedules::list).post(schedules::create))

@@ -6,7 +6,7 @@ use maud::{Markup, html};
 use wire::v1;
 
 use crate::form::Fields;
-use crate::{Page, PageError, Result, ui};
+use crate::{Page, PageError, Result};
 
 /// The limit of `Accounts/Resolve`, for each list.
 const IDS_PER_REQUEST: usize = 1000;
@@ -67,11 +67,8 @@ pub async fn look_up(page: &Page, name: &str) -> Result<Namesakes> {
 pub async fn user_control(page: &Page, fields: &Fields) -> Result<Markup> {
     let request = v1::ListAccountsRequest { page_size: SUGGESTIONS_MAX, ..Default::default() };
     let users = page.client().await?.list_accounts(request).await?.accounts;
-    let input = html! {
-        input name="user" value=(fields.exact("user")) list="users" autocomplete="off" spellcheck="false" required;
-    };
     Ok(html! {
-        (ui::field("User", "A local user, or a user of the domain.", input))
+        (fields.suggesting("user", "User", "A local user, or a user of the domain.", "users"))
         datalist #users { @for user in &users { @if user.uid.is_some() { option value=(user.name) {} } } }
     })
 }

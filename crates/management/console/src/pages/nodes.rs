@@ -1,6 +1,7 @@
 //! Nodes, their disks, pools and the progress of recovery.
 
 use maud::{Markup, html};
+use types::problem::Remedy;
 use web::format;
 use wire::v1;
 
@@ -18,6 +19,7 @@ pub async fn nodes(page: Page) -> PageResult {
         (ui::card("Members", ui::table(&["Node", "Status", "Release", "Role", "Rank", "Location", "#Missing replicas", "#Stored", "Space", ""], nodes)))
         (disks(&cluster.nodes))
         @if !pools.is_empty() { (ui::card("Pools", pool_table(&pools))) }
+        div.actions { (super::remedy::button(&page, &Remedy::rotate_authority())) }
     };
     let add = page.button_for("Cluster/CreateTokens", "/nodes/token", "Add a node", None);
     Ok(page.render_with("Nodes", add, ui::live("nodes", body)))
@@ -156,7 +158,7 @@ fn disk_row(node: &v1::NodeStatus, volume: &v1::VolumeStatus) -> Markup {
         tr {
             td.nowrap { (name(node)) }
             td.mono { (ui::name(label.as_bytes())) div.muted { (volume.device) " " (volume.serial_number) } }
-            td { (ui::badge(tone, state)) @if let Some(failure) = failure { div.muted { (failure.reason.replace(&format!("volume {}", failure.volume), "its volume")) } } }
+            td { (ui::badge(tone, state)) @if let Some(failure) = failure { div.muted { (ui::message(&failure.reason)) } } }
             td { (volume.disk_class()) }
             td.num { @if let Some(latency) = latency { (format!("{:.1} ms", latency.as_secs_f64() * 1000.0)) } }
             td.num { (format::count(volume.placement_groups.into())) }

@@ -5,7 +5,7 @@ use axum::response::Response;
 use maud::{Markup, html};
 use wire::v1::{self, NotificationKind};
 
-use crate::form::{self, Fields, Frame};
+use crate::form::{Fields, Frame};
 use crate::ui::{self, Tone};
 use crate::{Page, PageError, PageResult, Result};
 
@@ -103,7 +103,7 @@ async fn render(page: &Page, test_form: &Fields, fields: &Fields) -> PageResult 
     let rows = html! { @for notification in &notifications { (row(page, notification)) } };
     let empty = ui::empty("No notifications", "Nobody is told when a node or a backup fails.");
     let body = html! {
-        (test_form.error())
+        (test_form.error(page))
         (ui::table_or(&["Name", "Kind", "Server", "Recipients", "Status", ""], rows, empty))
         (fields.card(page, &ADD_NOTIFICATION, html! { (fields.required("name", "Name", "")) (controls(page, fields)) }))
     };
@@ -129,7 +129,7 @@ pub fn email_controls(page: &Page, fields: &Fields) -> Markup {
             (fields.input("recipients", "Recipients", "Separate them with commas."))
             (fields.input("sender", "Sender", "By default, the first recipient."))
             (fields.input("smtp_user", "User", "If the mail server needs a login."))
-            (page.if_confidential(form::secret("smtp_password", "Password", "")))
+            (page.if_confidential(fields.secret("smtp_password", "Password", "")))
         }
     }
 }

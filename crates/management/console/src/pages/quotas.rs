@@ -44,15 +44,17 @@ pub async fn delete(page: Page, Path((kind, id)): Path<(String, String)>) -> Pag
 
 async fn submit(page: &Page, fields: &Fields) -> Result<()> {
     let limits = limits(fields)?;
-    let client = page.client().await?;
-    let account = if fields.text("kind") == DIRECTORY {
-        let path = FilePath::new(unescape(fields.exact("target"))).map_err(PageError::invalid)?;
-        Account::Directory(exports::directory(&client, &path).await?)
-    } else {
-        owner(page, fields.text("kind"), fields.text("target")).await?
-    };
-    client.set_quota(account, limits).await?;
+    let account = Box::pin(target(page, fields)).await.map_err(|error| error.at("target"))?;
+    page.client().await?.set_quota(account, limits).await?;
     Ok(())
+}
+
+async fn target(page: &Page, fields: &Fields) -> Result<Account> {
+    if fields.text("kind") != DIRECTORY {
+        return owner(page, fields.text("kind"), fields.text("target")).await;
+    }
+    let path = FilePath::new(unescape(fields.exact("target"))).map_err(PageError::invalid)?;
+    Ok(Account::Directory(exports::directory(&page.client().await?, &path).await?))
 }
 
 async fn owner(page: &Page, kind: &str, name: &str) -> Result<Account> {
@@ -137,7 +139,7 @@ fn row(page: &Page, NamedQuota { quota, path }: &NamedQuota, names: &Names) -> M
     let subject = match quota.account {
         Account::User(uid) => html! { "user " (names.user(uid)) },
         Account::Group(gid) => html! { "group " (names.group(gid)) },
-        Account::Directory(_) if path.is_empty() => html! { (quota.account.to_string()) },
+        Account::Directory(_) if path.is_empty() => html! { span.muted { "a directory that has been removed" } },
         Account::Directory(_) => ui::name(path),
     };
     html! {

@@ -85,7 +85,7 @@ fn parse(name: &str, fields: &Fields) -> Result<SnapshotSchedule> {
         fields.parse(setting.key, &label(setting.key), |text| (setting.set)(&mut schedule, text))?;
     }
     if schedule.schedule.expression.is_none() {
-        return Err(PageError::invalid("Enter when the schedule runs, such as `@hourly`."));
+        return Err(PageError::invalid("Enter when the schedule runs, such as `@hourly`.").at("schedule"));
     }
     Ok(schedule)
 }

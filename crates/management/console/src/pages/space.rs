@@ -88,7 +88,8 @@ fn incomplete(location: &Location, unmeasured: &[client::Entry]) -> Markup {
     let text = html! {
         div {
             "This directory is too large to sum in " (MEASURE_TIMEOUT.as_secs()) " seconds, so the list is incomplete. "
-            (ui::message("`holdfast fs du` has no time limit, and a directory quota keeps a running total."))
+            "A directory quota keeps a running total."
+            (ui::shell_command("This sums a directory without a time limit:", "holdfast fs du PATH"))
             @for entry in unmeasured.iter().filter(|entry| entry.kind == FileKind::Directory) {
                 div { "Not summed: " (directory_link(location, &entry.name)) }
             }
@@ -173,7 +174,7 @@ async fn site_row(page: &Page, client: &Client, site: &Site, tiering: &v1::Tieri
     let tiered = tiering.sites.iter().find(|found| found.site == site.id.0).map_or(0, |found| found.tiered_bytes);
     let cells = match page.clock().timeout(MEASURE_TIMEOUT, Box::pin(repository_cells(client, site))).await {
         Ok(Ok(cells)) => cells,
-        Ok(Err(error)) => html! { td colspan="3" { (ui::message(&error.message)) } },
+        Ok(Err(error)) => html! { td colspan="3" { (error.render(page)) } },
         Err(_) => html! { td colspan="3" { "The site did not answer in time." } },
     };
     html! { tr { td { (ui::name(site.name.as_bytes())) } (cells) td.num { (format::bytes(tiered)) } } }

@@ -5,6 +5,7 @@ use axum::http::{HeaderValue, header};
 use axum::response::IntoResponse as _;
 use invoice::Sheet;
 use maud::{Markup, html};
+use types::problem::Remedy;
 use web::format;
 use wire::v1;
 
@@ -68,8 +69,8 @@ pub(super) fn require_billing(page: &Page) -> Result<()> {
     if page.has_billing() {
         return Ok(());
     }
-    let advice = "run `holdfast billing update --enable` to get invoices and sponsor slots";
-    Err(PageError::not_found(format!("Billing is off: {advice}.")))
+    let error = PageError::not_found("Billing is off, so there are no invoices and no sponsor slots.");
+    Err(PageError { remedies: vec![Remedy::enable_billing()], ..error })
 }
 
 pub async fn csv(page: Page, Path(what): Path<String>) -> PageResult {

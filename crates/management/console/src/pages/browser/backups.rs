@@ -60,7 +60,7 @@ pub async fn cards(page: &Page, sites: &[Site], filter: &Filter) -> Markup {
                 h2 { "Backups at site " (ui::name(site.name.as_bytes())) }
                 @match result {
                     Ok(retained) => { (table(page, site, retained.into_inner(), filter)) }
-                    Err(status) => { (ui::alert(Tone::Bad, ui::message(&PageError::from(status).message))) }
+                    Err(status) => { (ui::alert(Tone::Bad, PageError::from(status).render(page))) }
                 }
             }
         }

@@ -64,7 +64,7 @@ pub async fn show(page: Page) -> PageResult {
 }
 
 fn missing(page: &Page, location: &Location, error: &PageError) -> Response {
-    let body = html! { (location.breadcrumbs("/files")) (ui::alert(Tone::Warn, ui::message(&error.message))) };
+    let body = html! { (location.breadcrumbs("/files")) (ui::alert(Tone::Warn, error.render(page))) };
     (error.status, page.render_with("Not found", versions_button(page, location), body)).into_response()
 }
 

@@ -35,7 +35,7 @@ async fn submit(page: &Page, client: &client::Client, location: &Location, field
     let Changes { set, remove } = Changes::parse(page, fields).await?;
     let (owner, owning_group) = (fields.optional(OWNER), fields.optional("owning_group"));
     if fields.text(form::SECTION) == OWNER && owner.is_none() && owning_group.is_none() {
-        return Err(PageError::invalid("Enter the new owner, or the new owning group."));
+        return Err(PageError::invalid("Enter the new owner, or the new owning group.").at(OWNER));
     }
     let mut request = v1::SetAclRequest {
         path: location.path().into(),
@@ -86,12 +86,10 @@ fn owner_card(page: &Page, action: &str, fields: &Fields) -> Markup {
     let confirm = Some("Change the owner? The new one can open it, even if it is private.");
     let frame =
         Frame { title: "Change the owner", action, method: "Permissions/SetAcl", button: "Change owner", confirm };
-    let input =
-        html! { input name=(OWNER) value=(fields.exact(OWNER)) list="users" autocomplete="off" spellcheck="false"; };
     let controls = html! {
         (form::section(OWNER))
         div.fields {
-            (ui::field("New owner", "If empty, it stays.", input))
+            (fields.suggesting(OWNER, "New owner", "If empty, it stays.", "users"))
             (fields.input("owning_group", "New owning group", "If empty, it stays."))
         }
         (fields.checkbox("recursive", "Also of everything inside"))
@@ -128,7 +126,7 @@ async fn check_card(page: &Page, location: &Location) -> Result<Markup> {
         let request = v1::CheckAccessRequest { path: location.path().into(), user };
         match page.client().await?.check_access(request).await {
             Ok(report) => verdicts = report.verdicts,
-            Err(error) => fields = fields.rejected(error.into()),
+            Err(error) => fields = fields.rejected(PageError::from(error).at("user")),
         }
     }
     let user_control = names::user_control(page, &fields).await?;
@@ -139,7 +137,7 @@ async fn check_card(page: &Page, location: &Location) -> Result<Markup> {
         .column("Decided at", |verdict| html! { (ui::name(&verdict.path)) (access::summary(verdict.entry.as_slice())) })
         .column("Reason", |verdict| ui::message(&verdict.reason));
     let body = html! {
-        (page.form(&location.url("/files/access"), html! { (fields.error()) (user_control) button { "Check access" } }))
+        (page.form(&location.url("/files/access"), html! { (fields.error(page)) (user_control) button { "Check access" } }))
         @if !verdicts.is_empty() { (table) }
     };
     Ok(ui::card("What a user may do", body))

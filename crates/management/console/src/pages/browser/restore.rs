@@ -3,10 +3,8 @@
 
 use axum::extract::Multipart;
 use axum::http::StatusCode;
-use axum::response::IntoResponse as _;
 use client::Client;
 use maud::{Markup, html};
-use repo::RecoveryKit;
 use types::{NAME_LENGTH_MAX, Name};
 use wire::JobName;
 use wire::v1::{self, start_restore_request};
@@ -15,6 +13,7 @@ use crate::form::Fields;
 use crate::pages::browser::listing::{self, Listing};
 use crate::pages::browser::location::{Location, Source, escape, unescape};
 use crate::pages::jobs::general;
+use crate::pages::sites::kit;
 use crate::ui::{self, Tone};
 use crate::{Page, PageError, PageResult, Result};
 
@@ -40,7 +39,7 @@ pub async fn show(page: Page) -> PageResult {
             (ui::alert(Tone::Info, "The original path exists and will not be overwritten, so another one is suggested."))
         }
     };
-    render(&page, &location, &escape(&destination.path()), notice).await
+    render(&page, &location, &Fields::of(&[("destination", &escape(&destination.path()))]), notice).await
 }
 
 pub async fn submit(page: Page, form: Multipart) -> PageResult {
@@ -51,23 +50,20 @@ pub async fn submit(page: Page, form: Multipart) -> PageResult {
     }
     match Box::pin(start(&page, &location, &fields)).await {
         Ok(url) => Ok(page.redirect(&url, "")),
-        Err(error) => {
-            let alert = ui::alert(Tone::Bad, ui::message(&error.message));
-            Ok((error.status, render(&page, &location, fields.exact("destination"), alert).await?).into_response())
-        }
+        Err(error) => render(&page, &location, &fields.rejected(error), Markup::default()).await,
     }
 }
 
 /// Returns the URL of the job.
 async fn start(page: &Page, location: &Location, fields: &Fields) -> Result<String> {
     if !fields.exact("destination").starts_with('/') {
-        return Err(PageError::invalid("The destination must be an absolute path."));
+        return Err(PageError::invalid("The destination must be an absolute path.").at("destination"));
     }
     let client = page.client().await?;
     let destination = Location::parse(Source::Live, &unescape(fields.exact("destination")))?;
     if listing::find(&client, &destination.path, None).await?.is_some() {
         let message = "The destination exists and will not be overwritten. Choose another path.";
-        return Err(PageError::new(StatusCode::CONFLICT, message));
+        return Err(PageError::new(StatusCode::CONFLICT, message).at("destination"));
     }
     let started = match location.source {
         Source::Live => return Err(PageError::invalid(NOT_EARLIER)),
@@ -75,8 +71,7 @@ async fn start(page: &Page, location: &Location, fields: &Fields) -> Result<Stri
             client.start_snapshot_restore(snapshot, &location.file_path()?, &destination.file_path()?).await?
         }
         Source::Backup(site, backup) => {
-            let kit = fields.optional("kit").map(|_| fields.exact("kit").parse::<RecoveryKit>());
-            let kit = kit.transpose().map_err(PageError::invalid)?;
+            let kit = fields.optional("kit").map(|_| kit::uploaded(fields)).transpose()?;
             let path = v1::RestorePath {
                 backup: backup.0,
                 path: location.path().into(),
@@ -112,25 +107,25 @@ async fn free_destination(client: &Client, original: &Location) -> Result<Locati
     Ok(destination)
 }
 
-async fn render(page: &Page, location: &Location, destination: &str, notice: Markup) -> PageResult {
+async fn render(page: &Page, location: &Location, fields: &Fields, notice: Markup) -> PageResult {
     let listing = Listing::read(page, location, &[], 0).await?;
     let version = listing.version.ok_or_else(|| PageError::invalid(NOT_EARLIER))?;
     let key = match location.source {
-        Source::Backup(..) => page.if_confidential(key_fields()),
+        Source::Backup(..) => page.if_confidential(key_fields(fields)),
         _ => Markup::default(),
     };
     let facts = [
         ("Path", html! { (ui::name(&location.path())) " " span.muted { (listing.found.attributes.kind.to_string()) } }),
         ("From", html! { (version.label) ", taken " (ui::time(version.time)) }),
     ];
-    let input = html! { input name="destination" value=(destination) required spellcheck="false"; };
     let hint = r"Missing directories above it get the owner and permissions that they have in the snapshot or backup, or else belong to root. `\xNN` stands for one byte.";
     let body = html! {
         (notice)
         form.card.restore method="post" enctype="multipart/form-data" action=(location.url("/restores/new")) {
             (page.csrf())
+            (fields.error(page))
             (ui::facts(&facts))
-            (ui::field("Restore to", hint, input))
+            (fields.required("destination", "Restore to", hint))
             (key)
             div.actions {
                 button.primary { "Start restore" }
@@ -138,14 +133,14 @@ async fn render(page: &Page, location: &Location, destination: &str, notice: Mar
             }
         }
     };
-    Ok(page.render("Restore", body))
+    Ok(fields.respond(page.render("Restore", body)))
 }
 
-fn key_fields() -> Markup {
-    let hint = "The cluster cannot decrypt its backups without the file that `holdfast repo kit` wrote. The kit is never \
+fn key_fields(fields: &Fields) -> Markup {
+    let hint = "The cluster cannot decrypt its backups without the site's recovery kit. The kit is never \
                 stored or logged, and the nodes keep its key only until the restore ends.";
     html! {
-        (ui::field("Recovery kit", hint, html! { input type="file" name="kit"; }))
+        (fields.file("kit", "Recovery kit", hint, false))
         details {
             summary { "Paste the kit instead" }
             textarea.mono name="kit" rows="9" aria-label="Text of the recovery kit" autocomplete="off" spellcheck="false" {}

@@ -18,7 +18,7 @@ use crate::form::{Fields, Frame};
 use crate::pages::incident;
 use crate::pages::jobs::general::{rollback_notes, wait_briefly};
 use crate::ui::{self, Tone};
-use crate::{Page, PageError, PageResult, Result};
+use crate::{Page, PageError, PageResult, Result, problem};
 
 const ROLLBACK: &str = "Restores/StartRollback";
 
@@ -72,9 +72,10 @@ impl Filter {
     }
 }
 
-pub async fn show(page: Page, Path(id): Path<u64>) -> PageResult {
+/// The query fills the form of the rollback.
+pub async fn show(page: Page, Path(id): Path<u64>, Form(rollback): Form<Fields>) -> PageResult {
     let snapshot = find(&page.client().await?, id).await?;
-    Ok(render(&page, &snapshot, &Fields::default(), &Fields::default()))
+    Ok(render(&page, &snapshot, &Fields::default(), &rollback))
 }
 
 pub async fn lock(page: Page, Path(id): Path<u64>, Form(fields): Form<Fields>) -> PageResult {
@@ -87,7 +88,8 @@ pub async fn lock(page: Page, Path(id): Path<u64>, Form(fields): Form<Fields>) -
 }
 
 async fn submit_lock(client: &Client, snapshot: SnapshotId, fields: &Fields) -> Result<()> {
-    let period = policy::parse_duration(fields.text("period")).map_err(PageError::invalid)?;
+    let period =
+        policy::parse_duration(fields.text("period")).map_err(|error| PageError::invalid(error).at("period"))?;
     client.lock_snapshot(snapshot, period).await?;
     Ok(())
 }
@@ -101,7 +103,7 @@ pub async fn preview(page: Page, Path(id): Path<u64>, Form(fields): Form<Fields>
     Ok(started.unwrap_or_else(|error| render(&page, &snapshot, &Fields::default(), &fields.rejected(error))))
 }
 
-pub async fn confirm(page: Page, Path((id, job)): Path<(u64, String)>) -> PageResult {
+pub async fn confirm(page: Page, Path((id, job)): Path<(u64, String)>, Form(fields): Form<Fields>) -> PageResult {
     let client = page.client().await?;
     let snapshot = find(&client, id).await?;
     let job = client.job(&job.parse::<JobName>().map_err(PageError::invalid)?).await?;
@@ -111,6 +113,9 @@ pub async fn confirm(page: Page, Path((id, job)): Path<(u64, String)>) -> PageRe
     let Some(changes) = previewed.and_then(|report| report.changes).filter(|changes| changes.dry_run) else {
         return Err(PageError::new(StatusCode::CONFLICT, "Preview the rollback before you start it."));
     };
+    if let Err(error) = fields.require_confirmation() {
+        return Box::pin(render_rollback(&page, &snapshot, &job, &fields.rejected(error))).await;
+    }
     Box::pin(start(&page, &client, snapshot.id, changes.path.to_vec(), &filter, options)).await
 }
 
@@ -133,16 +138,21 @@ pub async fn show_rollback(page: Page, Path((id, job)): Path<(u64, String)>) -> 
     let client = page.client().await?;
     let snapshot = find(&client, id).await?;
     let job = client.job(&job.parse::<JobName>().map_err(PageError::invalid)?).await?;
+    Box::pin(render_rollback(&page, &snapshot, &job, &Fields::default())).await
+}
+
+async fn render_rollback(page: &Page, snapshot: &Snapshot, job: &v1::Job, fields: &Fields) -> PageResult {
+    let client = page.client().await?;
     let has_incident = page.may(incident::METHOD) && client.incident().await.is_ok_and(|found| found.is_some());
     let link = html! { "Job " a href={ "/jobs/" (job.name) } { (job.name) } ": " (ui::state(job.state_name())) };
     let body = html! {
-        nav.crumbs { a href={ "/snapshots/" (id) } { "Snapshot " (ui::name(snapshot.name.as_bytes())) } }
+        nav.crumbs { a href={ "/snapshots/" (snapshot.id.0) } { "Snapshot " (ui::name(snapshot.name.as_bytes())) } }
         p { (link) }
-        @if let Some(error) = &job.error { (ui::alert(Tone::Bad, ui::message(&error.message))) }
-        @if let Some(found) = report(&job, &snapshot) { (rollback_notes(&found)) (outcome(&page, &found)) }
+        @if let Some(error) = &job.error { (ui::alert(Tone::Bad, problem::note(page, error))) }
+        @if let Some(found) = report(job, snapshot) { (rollback_notes(page, &found)) (outcome(page, &found, fields)) }
         @if has_incident { p { a.button href=(incident::PATH) { "Back to the incident" } } }
     };
-    Ok(page.render("Rollback", if job.has_ended() { body } else { ui::live("rollback", body) }))
+    Ok(fields.respond(page.render("Rollback", if job.has_ended() { body } else { ui::live("rollback", body) })))
 }
 
 async fn find(client: &Client, id: u64) -> Result<Snapshot> {
@@ -191,7 +201,7 @@ fn rollback_card(page: &Page, snapshot: SnapshotId, fields: &Fields) -> Markup {
     fields.card(page, &frame, controls)
 }
 
-fn outcome(page: &Page, report: &RollbackJob) -> Markup {
+fn outcome(page: &Page, report: &RollbackJob, fields: &Fields) -> Markup {
     let changes = report.changes.clone().unwrap_or_default();
     let total = changes.added.saturating_add(changes.modified).saturating_add(changes.removed);
     let unlisted = total.saturating_sub(changes.listed.len() as u64);
@@ -211,12 +221,12 @@ fn outcome(page: &Page, report: &RollbackJob) -> Markup {
                 @if unlisted > 0 { "and " (format::count(unlisted)) " more" }
             }
         }
-        @if total > 0 { (next_step(page, report, &changes)) }
+        @if total > 0 { (next_step(page, report, &changes, fields)) }
     };
     ui::card(if changes.dry_run { "What the rollback would change" } else { "What the rollback has changed" }, body)
 }
 
-fn next_step(page: &Page, report: &RollbackJob, changes: &InPlaceChanges) -> Markup {
+fn next_step(page: &Page, report: &RollbackJob, changes: &InPlaceChanges, fields: &Fields) -> Markup {
     let filter = Filter::of(|name| page.query_text(name));
     let question = filter.question(&changes.path);
     let action = format!("{}{}", page.uri.path(), filter.query());
@@ -225,7 +235,7 @@ fn next_step(page: &Page, report: &RollbackJob, changes: &InPlaceChanges) -> Mar
         @if changes.dry_run && page.may(ROLLBACK) && filter.fits(report) {
             @if filter.is_empty() { p { "Stop the programs that write there first." } }
             p { "A snapshot is taken beforehand, so that you can return to the present state." }
-            (page.button(&action, label, Some(question.as_str())))
+            (page.form(&action, html! { div.fields { (fields.confirmation(&question)) } button.danger { (label) } }))
         } @else if !changes.undo_snapshot.is_empty() {
             p { "The state before the rollback is in snapshot " a href="/snapshots" { (changes.undo_snapshot) } "." }
         }

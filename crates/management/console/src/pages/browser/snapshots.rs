@@ -36,7 +36,7 @@ async fn render(page: Page, fields: Fields) -> PageResult {
     };
     let rows = html! { @for snapshot in &snapshots { (row(&page, snapshot, &space)) } };
     let body = html! {
-        (fields.error())
+        (fields.error(&page))
         @if snapshots.is_empty() {
             (ui::empty("No snapshots", "A snapshot preserves all files as they are now, and takes space only as they change."))
         } @else {

@@ -106,13 +106,13 @@ fn overview(page: &Page, export: &v1::Export, nfs_servers: &[String]) -> Markup 
 
 fn mounts(page: &Page, export: &v1::Export, commands: &MountCommands) -> [(&'static str, Markup); 3] {
     let fuse = html! {
-        (ui::command(&commands.fuse))
+        (ui::shell(ui::command(&commands.fuse)))
         @if page.may("Users/Create") {
             small.muted { "The machine needs a " a href="/users/certificates" { "certificate" } "." }
         }
     };
     let nfs = html! {
-        @for command in &commands.nfs { (ui::command(command)) }
+        @if !commands.nfs.is_empty() { (ui::shell(html! { @for command in &commands.nfs { (ui::command(command)) } })) }
         @if !export.nfs {
             span.muted { "off" }
         } @else if commands.nfs.is_empty() {
@@ -125,8 +125,7 @@ fn mounts(page: &Page, export: &v1::Export, commands: &MountCommands) -> [(&'sta
             (ui::command(&super::unc_path(export)))
             small.muted { "macOS and Linux desktops" }
             (ui::command(&share.url))
-            small.muted { "Linux shell" }
-            (ui::command(&share.mount))
+            (ui::shell(ui::command(&share.mount)))
             @if !export.smb_node.is_empty() { small.muted { "Served by node " (export.smb_node) "." } }
         } @else {
             span.muted { "off" }
@@ -163,7 +162,7 @@ async fn quota_card(page: &Page, export: &v1::Export, submitted: &Fields) -> Res
     };
     let body = html! {
         @if let Some(quota) = quota { (quotas::facts(quota)) } @else { p.muted { "The share has no quota." } }
-        (fields.error())
+        (fields.error(page))
         @if page.may("Quotas/Set") { (page.form(&action, controls)) }
     };
     Ok(ui::card("Quota", body))

@@ -79,7 +79,7 @@ pub async fn create_share(page: &Page, fields: &Fields) -> Result<v1::Export> {
     let settings = settings(fields)?;
     let name = fields.text("name");
     let path = fields.optional("path").unwrap_or_else(|| format!("/{}", name.trim_end_matches('$')));
-    let path = FilePath::new(path).map_err(PageError::invalid)?.absolute();
+    let path = FilePath::new(path).map_err(|error| PageError::invalid(error).at("path"))?.absolute();
     let export = v1::Export {
         name: name.to_owned(),
         path: String::from_utf8_lossy(path.as_bytes()).into_owned(),
@@ -105,7 +105,8 @@ fn settings(fields: &Fields) -> Result<v1::Export> {
             .parse(setting.key, label, |text| (setting.set)(&mut export, if is_checkbox { CHECKED } else { text }))?;
     }
     if export.nfs && export.clients.is_empty() {
-        return Err(PageError::invalid("NFS does not authenticate its clients: enter the networks that it admits."));
+        return Err(PageError::invalid("NFS does not authenticate its clients: enter the networks that it admits.")
+            .at("clients"));
     }
     Ok(export.into())
 }
@@ -185,16 +186,12 @@ fn row(export: &v1::Export) -> Markup {
     }
 }
 
+/// Says who has access, which may be fewer than the share's list names.
 fn access_summary(export: &v1::Export) -> Markup {
     html! {
-        (access::summary(&export.allow))
-        @if !export.has_access_list {
-            " " span.muted { "(not enforced: only the permissions of the files decide)" }
-        } @else if export.allow.is_empty() {
-            span.muted { "nobody" }
-        } @else if !export.limited_by_acl.is_empty() {
-            span.muted { "The directory's own permissions give only:" }
-            (access::summary(&export.limited_by_acl))
+        (access::of_share(export))
+        @if !export.limited_by_acl.is_empty() {
+            div.muted { "The directory's own permissions give less than the share's list." }
         }
     }
 }

@@ -23,7 +23,7 @@ pub fn control(fields: &Fields) -> Markup {
             data-picker=(PATH) data-target="directories";
     };
     let field = ui::field("Directory", "By default `/NAME`. It is created if it is missing.", input);
-    html! { div { (field) div #directories {} } }
+    html! { div { (fields.with_error("path", field)) div #directories {} } }
 }
 
 /// Lists the subdirectories of the path, or of its nearest ancestor that exists.

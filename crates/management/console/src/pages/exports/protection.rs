@@ -86,7 +86,7 @@ fn add_form(page: &Page, export: &v1::Export, submitted: &Fields, policies: &[&P
         button.primary { "Add to policy" }
     };
     html! {
-        (fields.error())
+        (fields.error(page))
         @if page.may("Policies/Update") && !policies.is_empty() { (page.form(&super::url(&export.name), controls)) }
     }
 }

@@ -71,6 +71,6 @@ async fn render(page: &Page, fields: &Fields) -> PageResult {
 }
 
 fn start_form(page: &Page, site: &Site, fields: &Fields) -> Markup {
-    let kit = html! { @if !site.state.kit_exported { (kit::upload_control(site)) } };
-    page.upload_form(START_PATH, html! { (fields.error()) (kit) button.primary { "Back up every night" } })
+    let kit = html! { @if !site.state.kit_exported { (kit::upload_control(site, fields)) } };
+    page.upload_form(START_PATH, html! { (fields.error(page)) (kit) button.primary { "Back up every night" } })
 }

@@ -75,7 +75,7 @@ async fn render(page: &Page, step: Step, fields: &Fields) -> PageResult {
         }
         @if unused.is_empty() {
             p.muted { "A further disk appears here once it has an empty file system, and is mounted below " code { "/srv" } "." }
-            (fields.error())
+            (fields.error(page))
             (step.continue_button())
         } @else {
             (step.form(page, fields, "Add disks", choices))

@@ -81,7 +81,7 @@ impl Step {
     /// Returns the step's form, with a link that skips it.
     fn form(self, page: &Page, fields: &Fields, button: &str, controls: Markup) -> Markup {
         let actions = html! { div.actions { button.primary { (button) } a.button href=(self.next()) { "Skip" } } };
-        page.form(self.path, html! { (fields.error()) (controls) (actions) })
+        page.form(self.path, html! { (fields.error(page)) (controls) (actions) })
     }
 
     /// Returns the button of a step in which nothing is left to do.

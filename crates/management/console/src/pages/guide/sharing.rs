@@ -6,7 +6,7 @@ use maud::html;
 use wire::v1;
 
 use super::{PEOPLE, SHARE};
-use crate::form::{self, Fields};
+use crate::form::Fields;
 use crate::pages::{access, exports};
 use crate::{Page, PageError, PageResult, Result};
 
@@ -28,29 +28,32 @@ pub async fn submit_people(page: Page, Form(fields): Form<Fields>) -> PageResult
 
 /// Creates all the accounts of the form or none, and returns their names.
 async fn create_people(page: &Page, fields: &Fields) -> Result<String> {
-    let account = |row| v1::CreateAccountRequest {
+    let account = |row: usize| v1::CreateAccountRequest {
         name: fields.text(&format!("name{row}")).to_lowercase(),
         full_name: fields.text(&format!("full_name{row}")).to_owned(),
         password: Some(fields.exact(&format!("password{row}")).to_owned()),
         ..Default::default()
     };
     let is_filled = |account: &v1::CreateAccountRequest| !account.name.is_empty() || !account.full_name.is_empty();
-    let accounts: Vec<_> = (0..ROWS).map(account).filter(is_filled).collect();
+    let (rows, accounts): (Vec<_>, Vec<_>) =
+        (0..ROWS).map(|row| (row, account(row))).filter(|(_, account)| is_filled(account)).unzip();
+    let at_name = |error: PageError, index: usize| error.at(&format!("name{}", rows.get(index).unwrap_or(&0)));
     if accounts.is_empty() {
         return Err(PageError::invalid("Enter at least one person, or skip this step."));
     }
     let names: Vec<_> = accounts.iter().map(|account| account.name.clone()).collect();
     // One password would not open both, and SMB stores a hash that is much faster to guess than the console's.
     if let Caller::User { name, .. } = page.caller()
-        && names.contains(&name.to_lowercase())
+        && let Some(index) = names.iter().position(|other| *other == name.to_lowercase())
     {
         let message = format!("`{name}` is your account for this console. Choose another name for files.");
-        return Err(PageError::invalid(message));
+        return Err(at_name(PageError::invalid(message), index));
     }
     let problems = page.client().await?.import_accounts(v1::ImportAccountsRequest { accounts }).await?.problems;
     let Some(problem) = problems.first() else { return Ok(names.join(", ")) };
     let name = names.get(problem.index as usize).map_or("", String::as_str);
-    Err(PageError::invalid(format!("User name `{name}`: {}. No account was created.", problem.message)))
+    let message = format!("User name `{name}`: {}. No account was created.", problem.message);
+    Err(at_name(PageError::invalid(message), problem.index as usize))
 }
 
 async fn render_people(page: &Page, fields: &Fields) -> PageResult {
@@ -68,7 +71,7 @@ async fn render_people(page: &Page, fields: &Fields) -> PageResult {
             div.fields {
                 (fields.input(&format!("name{row}"), "User name", ""))
                 (fields.input(&format!("full_name{row}"), "Full name", ""))
-                (form::secret(&format!("password{row}"), "Password", ""))
+                (fields.secret(&format!("password{row}"), "Password", ""))
             }
         }
     };

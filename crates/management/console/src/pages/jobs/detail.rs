@@ -38,7 +38,8 @@ fn problems(job: &Job) -> Markup {
         @if job.is_partial() {
             (ui::alert(Tone::Bad, html! {
                 strong { "The backup lacks " (unreadable) " that could not be read. " }
-                code { "holdfast restore --dry-run" } " lists them all, and the next backup will retry them."
+                "The next backup will retry them."
+                (ui::shell_command("This lists them all:", "holdfast restore --kit FILE --dry-run"))
             }))
         }
         @if !job.totals.warnings.is_empty() {

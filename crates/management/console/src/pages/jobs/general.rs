@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use client::Client;
 use maud::{Markup, Render as _, html};
+use types::problem::Problem;
 use web::format;
 use wire::JobName;
-use wire::v1::{self, JobState, RestoreJob, RollbackJob, restore_job};
+use wire::v1::{self, JobState, RestoreJob, RestorePhase, RollbackJob, restore_job};
 
 use crate::pages::browser::location::{Location, Source};
 use crate::ui::{self, Tone};
-use crate::{Page, PageError, PageResult, Result};
+use crate::{Page, PageError, PageResult, Result, problem};
 
 const BRIEF: Duration = Duration::from_secs(2);
 
@@ -39,7 +40,7 @@ pub fn table(page: &Page, jobs: &[v1::Job]) -> Markup {
         .column("Details", |job| {
             html! {
                 @if let Some(current) = &job.progress { (progress(current)) }
-                @if let Some(error) = &job.error { (ui::message(&error.message)) }
+                @if let Some(error) = &job.error { (problem::text(&Problem::from(error).text)) }
             }
         })
         .render()
@@ -50,12 +51,13 @@ pub async fn show(page: Page, name: &JobName) -> PageResult {
     let restore: RestoreJob = job.unpack().unwrap_or_default();
     let rollback: RollbackJob = job.unpack().unwrap_or_default();
     let body = html! {
-        (verdict(&job, &restore))
+        (verdict(&page, &job, &restore))
+        (recovery_notes(&page, &restore))
         @for warning in &restore.warnings { (ui::alert(Tone::Warn, ui::message(warning))) }
         section.card { (facts(&job, &restore)) (buttons(&page, &job, &restore)) }
         @if !job.problems.is_empty() { (problems(&page, &job)) }
-        @if !restore.failures.is_empty() { (ui::card("Not restored", lines(&restore.failures, restore.failed))) }
-        (rollback_notes(&rollback))
+        @if !restore.failures.is_empty() { (ui::card("Not restored", notes(&page, &restore.failures, restore.failed))) }
+        (rollback_notes(&page, &rollback))
     };
     Ok(page.render(&format!("Job {name}"), if job.has_ended() { body } else { ui::live("job", body) }))
 }
@@ -92,21 +94,54 @@ fn progress(progress: &v1::JobProgress) -> Markup {
     }
 }
 
-fn verdict(job: &v1::Job, restore: &RestoreJob) -> Markup {
+fn verdict(page: &Page, job: &v1::Job, restore: &RestoreJob) -> Markup {
     let failed = format::plural(restore.failed, "path", "paths");
-    let error = ui::message(job.error.as_ref().map_or("", |error| &error.message));
-    let hint = html! { code { "holdfast job wait " (job.name) } " says what." };
+    let error = job.error.as_ref().map(|error| problem::note(page, error)).unwrap_or_default();
+    let hint = ui::shell_command("This prints the job's whole report:", &format!("holdfast job wait {}", job.name));
     match job.state() {
         JobState::Succeeded if restore.scope.is_some() => {
             ui::alert(Tone::Good, html! { "Restored " (ui::name(job.subject.as_bytes())) "." })
         }
         JobState::Partial if restore.failed > 0 => ui::alert(Tone::Bad, html! { (failed) " could not be restored." }),
-        JobState::Partial => ui::alert(Tone::Warn, html! { "The job had to leave something out: " (hint) }),
+        JobState::Partial => ui::alert(Tone::Warn, html! { "The job had to leave something out." (hint) }),
         JobState::Failed => ui::alert(Tone::Bad, html! { "The job failed: " (error) }),
         JobState::Cancelled => ui::alert(Tone::Warn, "The job was cancelled. What it had done remains."),
         _ if restore.problem.is_empty() => Markup::default(),
         _ => ui::alert(Tone::Warn, html! { "Retrying: " (ui::message(&restore.problem)) }),
     }
+}
+
+/// Says what a finished recovery has brought back, and what is left to check.
+fn recovery_notes(page: &Page, restore: &RestoreJob) -> Markup {
+    let Some(restore_job::Scope::Cluster(cluster)) = &restore.scope else { return Markup::default() };
+    if restore.standby.is_some() || !matches!(restore.phase(), RestorePhase::Finished | RestorePhase::Recalling) {
+        return Markup::default();
+    }
+    let body = html! {
+        @if let Some(time) = restore.configuration_time {
+            p {
+                "The configuration is as of " (ui::time_and_age(page.now(), time.seconds))
+                ". Later changes are lost, unless a warning names them. Review the "
+                a href="/users" { "users" } ", " a href="/shares" { "links" } ", " a href="/exports" { "shares" } ", "
+                a href="/policies" { "policies" } ", " a href="/schedules" { "snapshot schedules" } " and "
+                a href="/quotas" { "quotas" } "."
+            }
+        }
+        @if restore.generation == 0 {
+            p { "This was a rehearsal, so the site is read-only and its policies are paused." }
+        } @else {
+            p { "This cluster has taken over the site. The old one can no longer back up to it." }
+        }
+        @if cluster.new_authority {
+            p { "No earlier certificate is valid. Issue new ones under " a href="/users/certificates" { "Certificates" } "." }
+        }
+        @if restore.phase() == RestorePhase::Recalling {
+            p { "The files are being served, and " (format::bytes(restore.tiered_bytes)) " are still being downloaded." }
+        } @else if restore.tiered_bytes > 0 {
+            p { (format::bytes(restore.tiered_bytes)) " remain only at the site." }
+        }
+    };
+    ui::card("After the recovery", body)
 }
 
 fn facts(job: &v1::Job, restore: &RestoreJob) -> Markup {
@@ -141,9 +176,9 @@ const fn restored_path(job: &RestoreJob) -> Option<&v1::RestorePath> {
 }
 
 /// Shows what an undo has left, and the settings that came back with their directories.
-pub fn rollback_notes(report: &RollbackJob) -> Markup {
+pub fn rollback_notes(page: &Page, report: &RollbackJob) -> Markup {
     html! {
-        @if !report.permission_notes.is_empty() { (ui::card("Permissions", lines(&report.permission_notes, 0))) }
+        @if !report.permission_notes.is_empty() { (ui::card("Permissions", notes(page, &report.permission_notes, 0))) }
         @if report.left > 0 { (ui::card("Left as they are", lines(&report.left_paths, report.left))) }
         @if !report.reattached.is_empty() { (ui::card("Restored settings", lines(&report.reattached, 0))) }
     }
@@ -151,11 +186,22 @@ pub fn rollback_notes(report: &RollbackJob) -> Markup {
 
 /// Lists the first of `total` lines.
 fn lines(listed: &[String], total: u64) -> Markup {
+    paragraphs(&Vec::from_iter(listed.iter().map(|line| ui::name(line.as_bytes()))), total)
+}
+
+fn paragraphs(listed: &[Markup], total: u64) -> Markup {
     let unlisted = total.saturating_sub(listed.len() as u64);
     html! {
-        @for line in listed { p { (ui::name(line.as_bytes())) } }
+        @for line in listed { p { (line) } }
         @if unlisted > 0 { p.muted { "And " (format::count(unlisted)) " more." } }
     }
+}
+
+/// Like [`lines`], followed by each of their remedies once.
+fn notes(page: &Page, listed: &[v1::Problem], total: u64) -> Markup {
+    let listed: Vec<_> = listed.iter().map(Problem::from).collect();
+    let texts: Vec<_> = listed.iter().map(|note| problem::text(&note.text)).collect();
+    html! { (paragraphs(&texts, total)) (problem::remedies(Some(page), &Problem::join(listed, "").remedies)) }
 }
 
 fn origin(job: &RestoreJob) -> Markup {

@@ -27,6 +27,9 @@ const ADVANCED: [(Section, &str); 4] = [
     (Section::Tiering, "Tiering"),
 ];
 
+const FIRST_TIERING: &str = "The first policy that tiers to a site needs the site's passphrase, for which this asks:";
+const TIERING_COMMAND: &str = "holdfast policy update NAME --tier-after 90d";
+
 /// The editor for one policy.
 pub struct Editor {
     pub page: Page,
@@ -118,8 +121,7 @@ impl Editor {
         if spec.tiers() && tiering(spec) != tiering(&before) {
             let status = self.page.api().tiering().status(v1::TieringStatusRequest {}).await?.into_inner();
             if !status.sites.iter().any(|site| site.has_tiering_key && spec.sites.iter().any(|id| id.0 == site.site)) {
-                let advice = "tiering needs a tiering key, which the nodes do not hold yet: turn it on with \
-                              `holdfast policy update`, which asks for the passphrase";
+                let advice = "the nodes do not hold a tiering key yet, so turn tiering on in a shell";
                 errors.insert(if spec.tier_after.is_some() { "tier_after" } else { "tier_watermark" }, advice.into());
             }
         }
@@ -150,7 +152,7 @@ impl Editor {
                 (ui::alert(Tone::Bad, html! {
                     // A change that has timed out can still be committed.
                     @let outcome = if failure.status.is_server_error() { "may not have been" } else { "was not" };
-                    strong { "The policy " (outcome) " saved. " } (ui::message(&failure.message))
+                    strong { "The policy " (outcome) " saved. " } (failure.render(&self.page))
                 }))
             }
             div.editor {
@@ -169,7 +171,11 @@ impl Editor {
                         div.counts { (controls(Section::Retention)) }
                     }))
                     @for (section, title) in ADVANCED {
-                        details.card open[fields(section).any(is_used)] { summary { (title) } (controls(section)) }
+                        details.card open[fields(section).any(is_used)] {
+                            summary { (title) }
+                            (controls(section))
+                            @if section == Section::Tiering { (ui::shell_command(FIRST_TIERING, TIERING_COMMAND)) }
+                        }
                     }
                     div.actions {
                         button.primary { @if self.current.is_some() { "Save" } @else { "Create policy" } }

@@ -72,7 +72,7 @@ fn warnings(editor: &Editor, spec: &PolicySpec, errors: &Errors) -> Markup {
         @for path in spec.expiring_paths(former) {
             (ui::alert(Tone::Warn, html! {
                 (ui::name(path.as_bytes())) " would no longer be backed up, and its backups would expire. "
-                "Keep one with " code { "holdfast backup hold" } "."
+                "To keep one, hold it under " a href="/backups" { "Backups" } "."
             }))
         }
     }

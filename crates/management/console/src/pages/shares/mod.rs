@@ -147,6 +147,6 @@ fn figures(heading: &str, table: &std::collections::BTreeMap<String, v1::AccessC
 /// Renders a page, below the error of its form if there is one.
 fn render(page: &Page, title: &str, error: Option<PageError>, body: Markup) -> Response {
     let Some(error) = error else { return page.render(title, body) };
-    let body = html! { (ui::alert(Tone::Bad, ui::message(&error.message))) (body) };
+    let body = html! { (ui::alert(Tone::Bad, error.render(page))) (body) };
     (error.status, page.render(title, body)).into_response()
 }

@@ -9,8 +9,8 @@ use types::{ClusterId, Site, SiteCredentials, SiteIdentity, SiteSettings};
 use wire::v1;
 
 use super::kit;
-use crate::form::{self, Fields, Frame};
-use crate::{Page, PageError, PageResult, Result};
+use crate::form::{Fields, Frame};
+use crate::{Page, PageError, PageResult, Result, ui};
 
 const ADD_SITE: Frame<'static> = Frame::new("Add a site", "/sites", "Sites/Add", "Add site");
 
@@ -32,7 +32,7 @@ pub async fn submit(page: &Page, fields: &Fields) -> Result<Added> {
     // The API would refuse too, but only after the costly derivation of a key.
     page.require(ADD_SITE.method, "Only an admin can add a site.")?;
     page.require_confidential()?;
-    let location: Location = fields.text("url").parse().map_err(PageError::invalid)?;
+    let location: Location = fields.text("url").parse().map_err(|error| PageError::invalid(error).at("url"))?;
     let settings = SiteSettings {
         endpoint: fields.optional("endpoint"),
         region: fields.optional("region"),
@@ -42,7 +42,7 @@ pub async fn submit(page: &Page, fields: &Fields) -> Result<Added> {
         bandwidth_timezone: fields.optional("bandwidth_timezone"),
         ..SiteSettings::default()
     };
-    site::settings::validate(&location, &settings).map_err(PageError::invalid)?;
+    site::settings::validate(&location, &settings).map_err(|error| PageError::refused(error.explain()))?;
     let credentials = SiteCredentials { identity: identity(location.provider(), fields)?, proxy_login: None };
     let passphrase = fields.new_secret("passphrase")?.to_owned();
 
@@ -50,7 +50,8 @@ pub async fn submit(page: &Page, fields: &Fields) -> Result<Added> {
     let cluster: ClusterId = client.status().await?.cluster.parse().map_err(PageError::invalid)?;
     let name = fields.text("name").to_owned();
     let generate = move || NewSite::generate(name, location.to_string(), cluster, &passphrase, &Seed::from_os());
-    let NewSite { mut record, keys, objects } = blocking(generate).await.map_err(PageError::invalid)?;
+    let NewSite { mut record, keys, objects } =
+        blocking(generate).await.map_err(|error| PageError::invalid(error).at("passphrase"))?;
     *record.settings = settings;
     let request = v1::AddSiteRequest {
         request_id: String::new(),
@@ -67,7 +68,7 @@ pub async fn submit(page: &Page, fields: &Fields) -> Result<Added> {
 pub fn identity_controls(fields: &Fields) -> Markup {
     let hint = "The S3 secret key, the Azure account key or Google's JSON key. If empty, each node uses its own role.";
     let key_id = fields.input("key_id", "Access key ID", "Only for S3.");
-    html! { div.fields { (key_id) (form::secret("secret", "Secret", hint)) } }
+    html! { div.fields { (key_id) (fields.secret("secret", "Secret", hint)) } }
 }
 
 pub fn bandwidth_controls(fields: &Fields) -> Markup {
@@ -80,13 +81,19 @@ pub fn bandwidth_controls(fields: &Fields) -> Markup {
 pub fn identity(provider: Option<Provider>, fields: &Fields) -> Result<Option<SiteIdentity>> {
     let identity = match (provider, fields.optional("key_id"), fields.optional("secret")) {
         (None, None, None) => return Ok(None),
-        (None, ..) => return Err(PageError::invalid("A `file://` site needs no credentials: leave them empty.")),
+        (None, ..) => {
+            return Err(PageError::invalid("A `file://` site needs no credentials: leave them empty.").at("secret"));
+        }
         (Some(_), None, None) => SiteIdentity::Ambient,
         (Some(Provider::S3), Some(id), Some(secret)) => SiteIdentity::AwsKey { id, secret, token: None },
-        (Some(Provider::S3), ..) => return Err(PageError::invalid("Enter both the access key ID and its secret.")),
+        (Some(Provider::S3), ..) => {
+            return Err(PageError::invalid("Enter both the access key ID and its secret.").at("secret"));
+        }
         (Some(Provider::Azure), None, Some(key)) => SiteIdentity::AzureKey(key),
         (Some(Provider::Google), None, Some(key)) => SiteIdentity::GoogleKey(key),
-        (Some(_), Some(_), _) => return Err(PageError::invalid("Only S3 has an access key ID: leave it empty.")),
+        (Some(_), Some(_), _) => {
+            return Err(PageError::invalid("Only S3 has an access key ID: leave it empty.").at("key_id"));
+        }
     };
     Ok(Some(identity))
 }
@@ -110,7 +117,7 @@ pub fn controls(fields: &Fields) -> Markup {
             (fields.input("region", "Region", "Only for S3. If empty, `us-east-1`."))
         }
         (identity_controls(fields))
-        div.fields { (form::new_secret("passphrase", "Passphrase", &passphrase_hint)) }
+        div.fields { (fields.secret_twice("passphrase", "Passphrase", &passphrase_hint)) }
         details.more open[fields.is_rejected()] {
             summary { "More options: Azure, plain HTTP, bandwidth" }
             div.fields { (fields.input("account", "Storage account", "Only for Azure.")) }
@@ -118,9 +125,9 @@ pub fn controls(fields: &Fields) -> Markup {
             (bandwidth_controls(fields))
             p.muted {
                 "This node generates the key that decrypts the backups. It sees that key and the passphrase while it handles \
-                 the request, and neither stores nor logs them. If no node may ever see them, run "
-                code { "holdfast site add" } " on another machine instead."
+                 the request, and neither stores nor logs them."
             }
+            (ui::shell_command("If no node may ever see them, run this on another machine instead:", "holdfast site add NAME URL"))
         }
     }
 }

@@ -7,7 +7,7 @@ use site::Location;
 use types::{Site, SiteCredentials, SiteId};
 use wire::v1;
 
-use crate::form::{self, Fields, Frame};
+use crate::form::{Fields, Frame};
 use crate::{Page, PageError, PageResult, Result};
 
 pub fn path(site: &Site) -> String {
@@ -66,7 +66,7 @@ fn render(page: &Page, site: &Site, fields: &Fields) -> Response {
     let frame = Frame::new(&site.name, &action, "Sites/Update", "Save site");
     let credentials = html! {
         (fields.input("key_id", "New access key ID", "Only for S3."))
-        (form::secret("secret", "New secret", "If empty, the credentials stay as they are."))
+        (fields.secret("secret", "New secret", "If empty, the credentials stay as they are."))
     };
     let controls = html! {
         div.fields {

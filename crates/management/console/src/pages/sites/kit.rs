@@ -12,7 +12,7 @@ use maud::{Markup, html};
 use repo::{RecoveryKit, Repository, Unlock};
 use types::Site;
 
-use crate::form::{self, Fields, Frame};
+use crate::form::{Fields, Frame};
 use crate::{Page, PageError, PageResult, Result, ui};
 
 const TITLE: &str = "Recovery kit";
@@ -59,8 +59,9 @@ async fn from_passphrase(page: &Page, record: &Site, passphrase: String) -> Resu
         memory.replace(&name, Some(bytes));
     }
     let store = site::Site::over(&record.url, Arc::new(memory));
-    let repository =
-        Repository::open(&store, Unlock::Passphrase(passphrase.into())).await.map_err(PageError::invalid)?;
+    let repository = Repository::open(&store, Unlock::Passphrase(passphrase.into()))
+        .await
+        .map_err(|error| PageError::invalid(error).at("passphrase"))?;
     let kit = repository.private_key().map(|private| RecoveryKit::of_site(record, private.clone()));
     let replaced = || PageError::new(StatusCode::CONFLICT, format!("{} now holds another repository.", record.url));
     kit.filter(|kit| kit.opens(record)).ok_or_else(replaced)
@@ -70,14 +71,19 @@ async fn from_passphrase(page: &Page, record: &Site, passphrase: String) -> Resu
 pub async fn confirm_saved(page: &Page, site: &Site, fields: &Fields) -> Result<()> {
     page.require_confidential()?;
     if !fields.is_checked("kit") {
-        return Err(PageError::invalid("Choose the file of the recovery kit."));
+        return Err(PageError::invalid("Choose the file of the recovery kit.").at("kit"));
     }
-    let kit: RecoveryKit = fields.exact("kit").parse().map_err(PageError::invalid)?;
+    let kit = uploaded(fields)?;
     if !kit.opens(site) {
-        return Err(PageError::invalid(format!("This kit belongs to another site, at {}.", kit.url)));
+        return Err(PageError::invalid(format!("This kit belongs to another site, at {}.", kit.url)).at("kit"));
     }
     page.client().await?.kit_exported(site.id).await?;
     Ok(())
+}
+
+/// Parses the value of the control `kit`.
+pub fn uploaded(fields: &Fields) -> Result<RecoveryKit> {
+    fields.exact("kit").parse().map_err(|error| PageError::invalid(error).at("kit"))
 }
 
 pub fn offer(page: &Page, site: &Site, kit: &RecoveryKit) -> Response {
@@ -101,7 +107,7 @@ fn render(page: &Page, site: &Site, passphrase: &Fields, upload: &Fields) -> Res
     let frame = Frame::new("Get the kit", &action, READ_KEYS, "Unlock kit");
     let hint =
         "This node sees the passphrase and the key while it handles the request, and neither stores nor logs them.";
-    let controls = html! { div.fields { (form::secret("passphrase", "Passphrase of the site", hint)) } };
+    let controls = html! { div.fields { (passphrase.secret("passphrase", "Passphrase of the site", hint)) } };
     let body = html! {
         nav.crumbs { a href="/sites" { "All sites" } " / " (ui::name(site.name.as_bytes())) }
         (passphrase.confidential_card(page, &frame, controls))
@@ -110,16 +116,16 @@ fn render(page: &Page, site: &Site, passphrase: &Fields, upload: &Fields) -> Res
     upload.respond(passphrase.respond(page.render(TITLE, body)))
 }
 
-pub fn upload_control(site: &Site) -> Markup {
+pub fn upload_control(site: &Site, fields: &Fields) -> Markup {
     let hint = "This node compares its key with the site's, and neither stores nor logs it.";
     html! {
         @if !site.state.kit_exported { p { "No backup to this site starts until you have shown that the kit is saved." } }
-        (ui::field("The saved file", hint, html! { input type="file" name="kit" required; }))
+        (fields.file("kit", "The saved file", hint, true))
     }
 }
 
 fn confirmation(page: &Page, site: &Site, upload: &Fields) -> Markup {
-    let controls = html! { (upload.error()) (upload_control(site)) button.primary { "Check kit" } };
+    let controls = html! { (upload.error(page)) (upload_control(site, upload)) button.primary { "Check kit" } };
     let form = page.upload_form(&format!("{}/confirm", path(site)), controls);
     ui::card("Check the saved kit", page.if_confidential(form))
 }

@@ -8,6 +8,7 @@ mod recover;
 use axum::Router;
 use axum::routing::{get, post};
 use maud::{Markup, html};
+use types::problem::{Problem, Remedy};
 use types::{Job, Site};
 use wire::v1;
 
@@ -15,7 +16,7 @@ use super::inventory::Inventory;
 use super::jobs;
 use crate::form::Fields;
 use crate::ui::{self, Tone};
-use crate::{App, Page, PageResult};
+use crate::{App, Page, PageResult, problem};
 
 pub fn routes() -> Router<App> {
     Router::new()
@@ -40,8 +41,9 @@ async fn render(page: &Page, fields: &Fields) -> PageResult {
     let rows = html! { @for (site, status) in &sites { (row(page, &inventory, site, status, &jobs)) } };
     let body = html! {
         @for (site, status) in &sites {
-            @for problem in obstacle(site).map(|(_, advice)| advice).iter().chain(&status.problems) {
-                (ui::alert(Tone::Bad, html! { strong { (inventory.site_name(site.id)) } ": " (ui::message(problem)) }))
+            @let obstacle = obstacle(site).map(|(_, obstacle)| problem::note(page, obstacle));
+            @for line in obstacle.into_iter().chain(status.problems.iter().map(|problem| ui::message(problem))) {
+                (ui::alert(Tone::Bad, html! { strong { (inventory.site_name(site.id)) } ": " (line) }))
             }
         }
         (ui::table_or(&headings, rows, ui::empty("No sites yet", "A site is a bucket or directory that stores backups.")))
@@ -87,18 +89,16 @@ fn row(page: &Page, inventory: &Inventory, site: &Site, status: &v1::SiteVerific
 }
 
 /// Returns the state of a site that accepts no backups, and what to do about it.
-fn obstacle(site: &Site) -> Option<(&'static str, String)> {
-    let name = &site.name;
+fn obstacle(site: &Site) -> Option<(&'static str, Problem)> {
     if site.awaits_adoption() {
-        Some(("not adopted", format!("take over its repository with `holdfast site adopt {name} --kit FILE`")))
+        let problem = Problem::opaque("it accepts no backups until this cluster has taken it over.");
+        Some(("not adopted", problem.remedy(Remedy::adopt_own_site(&site.name))))
     } else if site.is_read_only() {
-        Some(("read-only", "it comes from a recovery rehearsal, and accepts no backups".to_owned()))
+        Some(("read-only", Problem::opaque("it comes from a recovery rehearsal, and accepts no backups.")))
     } else if site.state.kit_exported {
         None
     } else {
-        let command = format!("holdfast repo kit {name} --output FILE");
-        let advice =
-            format!("no backup can start until its recovery kit is saved: press Recovery kit, or run `{command}`");
-        Some(("no recovery kit", advice))
+        let problem = Problem::opaque("no backup can start until its recovery kit is saved.");
+        Some(("no recovery kit", problem.remedy(Remedy::save_kit(&site.name))))
     }
 }

@@ -3,7 +3,6 @@
 use axum::extract::Multipart;
 use axum::response::Response;
 use maud::html;
-use repo::RecoveryKit;
 use types::SiteCredentials;
 use wire::v1::{self, start_restore_request};
 
@@ -34,9 +33,9 @@ fn require_admin(page: &Page) -> Result<()> {
 }
 
 async fn start(page: &Page, fields: &Fields) -> Result<v1::Job> {
-    let kit: RecoveryKit = fields.exact("kit").parse().map_err(PageError::invalid)?;
+    let kit = super::kit::uploaded(fields)?;
     let (location, settings) = site::settings::from_kit_url(&kit.url).map_err(PageError::invalid)?;
-    site::settings::validate(&location, &settings).map_err(PageError::invalid)?;
+    site::settings::validate(&location, &settings).map_err(|error| PageError::refused(error.explain()))?;
     let identity = super::add::identity(location.provider(), fields)?;
     let cluster = v1::RecoverCluster {
         adopt: !fields.is_checked("rehearse"),
@@ -63,17 +62,15 @@ fn render(page: &Page, fields: &Fields) -> Response {
     let body = html! {
         form.card method="post" enctype="multipart/form-data" action=(PATH) data-confirm=(question) {
             (page.csrf())
-            (fields.error())
+            (fields.error(page))
             p { "This restores the newest backups and the configuration into an empty cluster. Add the nodes that the data needs first." }
-            (ui::field("Recovery kit", kit_hint, html! { input type="file" name="kit" required; }))
+            (fields.file("kit", "Recovery kit", kit_hint, true))
             (super::add::identity_controls(fields))
             (fields.checkbox("instant", "Serve at once, and download the file data in the background"))
             (fields.checkbox("rehearse", "Only rehearse: never write to the site, and leave it with its owner"))
             (fields.checkbox("new_authority", "The lost cluster was compromised: reject its certificates, passwords and share links"))
-            p.muted {
-                "For an earlier time, several kits or a site that has moved, run " code { "holdfast cluster recover" } ". "
-                a href="/help/disaster-recovery" { "Open the guide" }
-            }
+            p.muted { a href="/help/disaster-recovery" { "Open the guide" } }
+            (ui::shell_command("This also recovers to an earlier time, from several kits, or from a site that has moved:", "holdfast cluster recover --kit FILE"))
             button.primary { "Start recovery" }
         }
     };

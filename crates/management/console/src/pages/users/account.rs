@@ -42,7 +42,7 @@ pub async fn update(page: Page, Path(name): Path<String>, Form(fields): Form<Fie
         FULL_NAME => Box::pin(save_full_name(&page, name.clone(), &fields)).await,
         ROLE => Box::pin(save_role(&page, name.clone(), &fields)).await,
         GROUPS => Box::pin(save_groups(&page, name.clone(), &fields)).await,
-        PASSWORD => Box::pin(save_password(&page, name.clone(), &fields)).await,
+        PASSWORD => Box::pin(save_password(&page, name.clone(), &fields)).await.map_err(|error| error.at(PASSWORD)),
         CODE => Box::pin(reset_code(&page, name.clone())).await,
         _ => return Err(form::unknown_section()),
     };
@@ -216,7 +216,7 @@ fn password_card(page: &Page, action: &str, submitted: &Fields) -> Markup {
     let frame = Frame::new("Reset the password", action, "Accounts/SetPassword", "Set password");
     let controls = html! {
         (form::section(PASSWORD))
-        div.fields { (page.if_confidential(form::new_secret("password", "New password", PASSWORD_HINT))) }
+        div.fields { (page.if_confidential(fields.secret_twice("password", "New password", PASSWORD_HINT))) }
         (fields.checkbox("remove", "Remove the password instead, so that nobody can sign in with it"))
     };
     fields.card(page, &frame, controls)

@@ -105,7 +105,7 @@ async fn submit(page: &Page, fields: &Fields) -> Result<CredentialsFile> {
         return Err(PageError::invalid("A client needs at least one share: select those that it may access."));
     }
     if role != UserRole::Client && (!exports.is_empty() || run_as.is_some()) {
-        return Err(PageError::invalid("Only a client can be limited to shares or to a user ID."));
+        return Err(PageError::invalid("Only a client can be limited to shares or to a user ID.").at("role"));
     }
     if role == UserRole::Client && run_as.is_none() {
         run_as = identity(page, fields.text("name")).await?;
@@ -128,7 +128,7 @@ async fn submit(page: &Page, fields: &Fields) -> Result<CredentialsFile> {
 async fn run_as(page: &Page, fields: &Fields) -> Result<Option<String>> {
     match fields.optional("run_as") {
         Some(name) if !name.contains(':') => {
-            identity(page, &name).await?.map(Some).ok_or_else(|| names::unknown("user", &name))
+            identity(page, &name).await?.map(Some).ok_or_else(|| names::unknown("user", &name).at("run_as"))
         }
         other => Ok(other),
     }
@@ -171,11 +171,11 @@ fn created(page: &Page, credentials: &CredentialsFile) -> PageResult {
             (name) ". If it is lost, revoke the user and create it again."
         }
         p { (ui::download(&file, &text, "Download credentials")) }
-        p { "On the user's machine, import the file and then delete it:" }
-        (ui::command(&format!("holdfast context import {file}")))
-        @for export in &credentials.exports {
-            (ui::command(&mount_command(name, export)))
-        }
+        (ui::open_shell(html! {
+            p { "On the user's machine, import the file and then delete it:" }
+            (ui::command(&format!("holdfast context import {file}")))
+            @for export in &credentials.exports { (ui::command(&mount_command(name, export))) }
+        }))
         p { a.button href=(PATH) { "Done" } }
     };
     Ok(page.render("Users", ui::card(format!("Credentials of {name}"), body)))
@@ -206,7 +206,7 @@ async fn render_user(page: &Page, user: &v1::User, fields: &Fields) -> PageResul
         @if user.role() == v1::UserRole::Client && !user.revoked {
             (fields.card(page, &frame, html! { (fields.hidden("etag")) (client_controls(fields, &exports)) }))
         } @else {
-            (fields.error())
+            (fields.error(page))
         }
         @if user.role() == v1::UserRole::Admin { (cascade_card(page, &user.name)) }
     };
@@ -243,10 +243,8 @@ fn controls(fields: &Fields, exports: &[v1::Export]) -> Markup {
             (fields.input("valid_for", "Account ends after", "Such as `14d`. If empty, it lasts until it is revoked."))
         }
         (client_controls(fields, exports))
-        p.muted {
-            "This node generates the user's key for the download, and neither stores nor logs it. With "
-            code { "holdfast user create" } ", no node sees it."
-        }
+        p.muted { "This node generates the user's key for the download, and neither stores nor logs it." }
+        (ui::shell_command("This creates a certificate whose key no node sees:", "holdfast user create NAME --role ROLE --output DIR"))
     }
 }
 

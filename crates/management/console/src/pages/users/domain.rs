@@ -5,7 +5,7 @@ use axum::extract::Form;
 use maud::{Markup, html};
 use wire::v1;
 
-use crate::form::{self, Fields, Frame};
+use crate::form::{Fields, Frame};
 use crate::{Page, PageResult, ui};
 
 pub const PATH: &str = "/users/domain";
@@ -25,13 +25,17 @@ pub async fn show(page: Page) -> PageResult {
 
 pub async fn join(page: Page, Form(fields): Form<Fields>) -> PageResult {
     page.require_confidential()?;
+    let replace_domain = match fields.is_confirmed("replace_domain") {
+        Ok(is_confirmed) => is_confirmed,
+        Err(error) => return render(&page, &fields.rejected(error)).await,
+    };
     let request = v1::JoinDomainRequest {
         realm: fields.text("realm").to_owned(),
         computer: fields.text("computer").to_owned(),
         server: fields.text("server").to_owned(),
         user: fields.text("user").to_owned(),
         password: fields.exact("password").to_owned(),
-        replace_domain: fields.is_checked("replace_domain"),
+        replace_domain,
     };
     let client = page.client().await?;
     match Box::pin(client.join_domain(request)).await {
@@ -57,7 +61,7 @@ async fn render(page: &Page, fields: &Fields) -> PageResult {
             (ui::empty("No domain", "In an Active Directory domain, its users and groups work like local ones."))
             (join_card(page, fields))
         } @else {
-            (fields.error())
+            (fields.error(page))
             (membership(page, &domain))
         }
     };
@@ -85,9 +89,12 @@ fn membership(page: &Page, domain: &v1::SmbDomain) -> Markup {
 /// The API accepts a join only from a node's own socket.
 fn join_card(page: &Page, fields: &Fields) -> Markup {
     if page.may(JOIN.method) && !matches!(page.caller(), Caller::Local { .. }) {
-        let advice = "Joining needs access to a node. Run `holdfast console` there with `--socket`, and open this page \
-                      through its link; or run `holdfast smb join` in the same way.";
-        return ui::card(JOIN.title, html! { (fields.error()) p { (ui::message(advice)) } });
+        let ways = ui::open_shell(html! {
+            p { "Run this on a node, and open this page through the link that it prints:" }
+            (ui::command("sudo holdfast console --socket /run/holdfast/holdfastd.sock"))
+            p { "Or join there with " code { "holdfast smb join" } ", through the same socket." }
+        });
+        return ui::card(JOIN.title, html! { (fields.error(page)) p { "Joining needs access to a node." } (ways) });
     }
     let controls = html! {
         div.fields {
@@ -97,9 +104,9 @@ fn join_card(page: &Page, fields: &Fields) -> Markup {
         }
         div.fields {
             (fields.required("user", "User", "An account that may add computers."))
-            (form::secret("password", "Password", "It is not stored."))
+            (fields.secret("password", "Password", "It is not stored."))
         }
-        (fields.checkbox("replace_domain", "Replace an earlier domain, although the new one's users get the same IDs"))
+        (fields.risky_checkbox("replace_domain", "Replace an earlier domain, although the new one's users get the same IDs", "They can then open the files of the former users."))
     };
     fields.confidential_card(page, &JOIN, controls)
 }

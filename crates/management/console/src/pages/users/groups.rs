@@ -68,7 +68,7 @@ pub async fn change_member(page: Page, Path(name): Path<String>, Form(fields): F
     let updated = page.client().await?.update_account(request).await;
     match updated {
         Ok(_) => Ok(page.redirect(&url(&name), notice)),
-        Err(error) => render_group(&page, &name, &fields.rejected(error.into())).await,
+        Err(error) => render_group(&page, &name, &fields.rejected(PageError::from(error).at("user"))).await,
     }
 }
 
@@ -127,7 +127,7 @@ async fn render_group(page: &Page, name: &str, fields: &Fields) -> PageResult {
                 p.muted { "To delete the group, remove its members first." }
             }
         } @else {
-            (fields.error())
+            (fields.error(page))
             p.muted { @if group.from_domain { "Change its members in the domain." } @else { "Its members are automatic." } }
         }
     };

@@ -39,7 +39,7 @@ fn render(page: &Page, fields: &Fields) -> PageResult {
     page.require("Accounts/ImportAccounts", "Only an admin can import users.")?;
     let form = html! {
         form method="post" action=(PATH) enctype="multipart/form-data" {
-            (page.csrf()) (fields.error()) (controls()) button.primary { "Import users" }
+            (page.csrf()) (fields.error(page)) (controls()) button.primary { "Import users" }
         }
     };
     Ok(fields.respond(page.render("Import users", html! { section.card { (form) } })))
@@ -172,7 +172,7 @@ mod tests {
             ("name\n", "no users"),
             ("name,full name\njo,M\u{fffd}ller", "UTF-8"),
         ] {
-            let message = parse(table).err().unwrap().message;
+            let message = parse(table).err().unwrap().to_string();
             assert!(message.contains(reason) && !message.contains("secret"), "{message}");
         }
         let rows = parse("name,role,password\nann,boss\nbob,,split, password").unwrap();

@@ -14,7 +14,7 @@ use maud::{Markup, Render, html};
 use types::UserRole;
 use wire::{Numbered as _, v1};
 
-use crate::form::{self, Fields, Frame};
+use crate::form::{Fields, Frame};
 use crate::ui::{self, Tone};
 use crate::{App, Page, PageResult, Result};
 
@@ -96,7 +96,7 @@ async fn render(page: &Page, fields: &Fields) -> PageResult {
         div.fields {
             (fields.required("name", "Name", "For signing in, such as `ann`."))
             (fields.input("full_name", "Full name", ""))
-            (page.if_confidential(form::new_secret("password", "Password", PASSWORD_HINT)))
+            (page.if_confidential(fields.secret_twice("password", "Password", PASSWORD_HINT)))
             (fields.select("role", "Role in the console", "", &ROLES))
         }
         (membership_controls(fields, &groups))
@@ -213,7 +213,7 @@ fn render_sign_in(page: &Page, fields: &Fields) -> Response {
         (fields.checkbox("requires_code", "Require a one-time code from everyone who signs in with a role"))
         p.muted {
             "Users set up an authenticator app at their next sign-in. If it is lost, reset the code on the user's page. \
-             Links from " code { "holdfast console" } " need no code."
+             Sign-in links need no code."
         }
     };
     fields.respond(page.render("Sign-in", fields.card(page, &SIGN_IN, controls)))
