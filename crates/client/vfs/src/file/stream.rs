@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use client::{FileUpdate, Piece, StagedUpdate, UPDATE_RANGES_MAX};
+use runtime::metrics::CpuTimer;
 use runtime::{OnError, blocking};
 use types::SessionId;
 
@@ -95,7 +96,14 @@ impl Vfs {
     async fn chunk(self: Arc<Self>, file: Arc<OpenFile>, stream: Vec<Piece>) {
         let start = stream.first().map_or(0, |first| first.offset);
         let session = self.sessions.current();
-        let ends = blocking(move || session.chunk_ends(&stream)).await;
+        let ends = blocking(move || {
+            // This stage is serial for a file, so the benchmarks read its CPU time from the log.
+            let timer = CpuTimer::default();
+            let ends = timer.time(|| session.chunk_ends(&stream));
+            tracing::debug!(cpu_seconds = timer.seconds(), "chunked a buffer");
+            ends
+        });
+        let ends = ends.await;
         let mut state = file.writes.lock();
         state.is_chunking = false;
         let end = ends.last().copied().filter(|_| state.can_be_cut());
