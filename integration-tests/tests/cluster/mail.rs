@@ -105,13 +105,13 @@ fn mail_reaches_only_trusted_servers_and_its_password_only_the_keystore() {
         cli.fails(&create("ops", &url), "already exists");
         cli.ok("notify delete ops");
     }
-    assert_eq!(inbox().matches("Subject: Holdfast: test").count(), 3);
+    assert_eq!(inbox().matches("Subject: [n1] Holdfast: test").count(), 3);
 
     // Another password, because a node keeps a secret for a while if it has never seen it in use.
     with_password("hunter2").ok(&create("ops", &format!("smtp://{HOST}:{starttls}")));
     cli.ok("pool set default --replicas 2");
     eventually("a mail about the alert", || inbox().contains("Alert: too_few_nodes (error)"));
-    assert!(inbox().contains("Subject: Holdfast error: Too few nodes"), "{}", inbox());
+    assert!(inbox().contains("Subject: [n1] Holdfast error: Too few nodes"), "{}", inbox());
     cli.ok("pool set default --replicas 1");
     eventually("a mail about the recovery", || inbox().contains("Resolved: Too few nodes"));
     let mails = inbox();

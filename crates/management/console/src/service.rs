@@ -93,6 +93,11 @@ impl Console {
         Ok(())
     }
 
+    /// Returns the URL of the console, if it has started. It signs nobody in.
+    pub fn url(&self) -> Option<String> {
+        Some(self.running().ok()?.link.url.clone())
+    }
+
     /// Returns the certificate from the configuration, if the console has started with one.
     pub fn configured_tls(&self) -> Option<Tls> {
         self.running().ok()?.configured_tls.clone()

@@ -6,6 +6,7 @@
 mod message;
 mod notifications;
 mod notifier;
+mod origin;
 mod text;
 mod transport;
 

@@ -12,11 +12,13 @@ use control::{By, State, StateError};
 use namespace::{StoreError, View};
 use runtime::{Clock, Seed, blocking};
 use serde::{Deserialize, Serialize};
-use types::{Action, ClusterId, Condition, ErrorKind, Principal, Record, RecordUpdate, Stored, Timestamp};
+use types::problem::Span;
+use types::{Action, ClusterId, Condition, ErrorKind, Principal, Record, RecordUpdate, Stored, Timestamp, text};
 use wire::v1::NotificationKind;
 use wire::{AlertCode, ErrorCode, Failure, RequestId, invalid_setting, v1};
 
 use crate::message::{Message, Notice};
+use crate::origin::Origin;
 use crate::transport::{SHORT_TIMEOUT, Secret, Transport};
 
 const NOTIFICATIONS_MAX: usize = 16;
@@ -63,7 +65,10 @@ impl Notification {
 pub fn alerts(view: &View, alerts: &mut Vec<v1::Alert>) -> Result<(), StoreError> {
     let notifications = view.records::<Notification>()?;
     for Stored { name, value, .. } in &notifications {
-        let summary = |failure| format!("Notification {name} cannot deliver to {}: {failure}.", value.server);
+        let summary = |failure| {
+            let server = Span::address(&value.server);
+            text!("Notification {} cannot deliver to {}: {}.", Span::notification(name), server, Span::detail(failure))
+        };
         alerts
             .extend(value.failure.as_ref().map(|failure| AlertCode::NotificationFailing.alert(name, summary(failure))));
     }
@@ -81,6 +86,8 @@ pub fn alerts(view: &View, alerts: &mut Vec<v1::Alert>) -> Result<(), StoreError
 pub struct Notifications {
     /// Identifies the cluster in messages.
     pub cluster: ClusterId,
+    /// The URL of this node's console, to which messages link; `None` if that is disabled.
+    pub console_url: Option<String>,
     /// The replicated state.
     pub state: Arc<dyn State>,
     /// This node's secrets.
@@ -125,8 +132,10 @@ impl Notifications {
         if validate_only {
             return Ok(record.describe(name));
         }
-        let sent =
-            record.transport.send(&secret, &Message::test(self.cluster, &self.seed), &self.clock, SHORT_TIMEOUT).await;
+        let sent = record
+            .transport
+            .send(&secret, &Message::test(self.origin().await, &self.seed), &self.clock, SHORT_TIMEOUT)
+            .await;
         sent.map_err(|reason| undelivered(&record.server, &reason))?;
 
         if let Some(old) = old {
@@ -151,15 +160,15 @@ impl Notifications {
 
     /// Tells a destination that it will get no more alerts, so that nobody can silence it unnoticed. One that is
     /// unreachable must still be removable, and a heartbeat's monitor notices by itself.
-    async fn announce_removal(&self, stored: &Stored<Notification>, how: &str) {
+    async fn announce_removal(&self, stored: &Stored<Notification>, how: &'static str) {
         let Stored { name, value, .. } = stored;
         if value.transport == Transport::Heartbeat {
             return;
         }
-        let summary = format!("Notification {name} is being {how} by an administrator.");
+        let summary = text!("Notification {} is being {} by an administrator.", Span::notification(name), how);
         let now = control::wall_time(&self.clock);
         let alert = AlertCode::NotificationRemoved.alert(name, summary).since(Some(now.into()));
-        let message = Message::new(self.cluster, vec![Notice::new(&alert, value)], Vec::new(), &self.seed);
+        let message = Message::new(self.origin().await, vec![Notice::new(&alert, value)], Vec::new(), &self.seed);
         if let Err(error) = self.send(value, &message, SHORT_TIMEOUT).await {
             tracing::warn!(notification = name, error, "failed to announce the removal of the notification");
         }
@@ -185,8 +194,15 @@ impl Notifications {
         let missing =
             || Failure::new(ErrorKind::NotFound, ErrorCode::NoRecord, format!("no notification is named {name:?}"));
         let notification = stored.ok_or_else(missing)?.value;
-        let sent = self.send(&notification, &Message::test(self.cluster, &self.seed), SHORT_TIMEOUT).await;
+        let sent = self.send(&notification, &Message::test(self.origin().await, &self.seed), SHORT_TIMEOUT).await;
         sent.map_err(|reason| undelivered(&notification.server, &reason))
+    }
+
+    /// Describes the cluster from the local state, which needs no quorum.
+    pub(crate) async fn origin(&self) -> Origin {
+        let (cluster, url) = (self.cluster, self.console_url.clone());
+        let read = self.state.read_local(move |view| Origin::read(&view, cluster, url)).await;
+        read.unwrap_or_else(|_| Origin::unknown(cluster, self.console_url.clone()))
     }
 
     /// Returns the encoded secret, if this node has it.

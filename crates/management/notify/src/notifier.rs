@@ -20,7 +20,7 @@ use runtime::{Files, blocking};
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 use types::{Stored, Timestamp};
-use wire::{AlertCode, v1};
+use wire::{AlertCode, AlertGroup, v1};
 
 use crate::Notifications;
 use crate::message::{Message, Notice};
@@ -34,6 +34,21 @@ const BACKOFF_MAX: Duration = Duration::from_mins(5);
 /// The alerts that one notification tracks. Further ones wait until others have cleared.
 const DELIVERED_MAX: usize = 256;
 const FAILURE_LENGTH_MAX: usize = 500;
+/// The evaluations in a row that must have an alert before it is sent, so that an election sends nothing.
+const EVALUATIONS_MIN: u32 = 2;
+/// The evaluations for which one of [`SYMPTOMS`] waits for its cause.
+const SYMPTOM_EVALUATIONS: u32 = 6;
+/// The alerts that often appear before their cause. A dying disk fails single reads before it fails as a whole.
+const SYMPTOMS: [AlertCode; 8] = [
+    AlertCode::AddressUnassigned,
+    AlertCode::BackupPartial,
+    AlertCode::BlocksCorrupt,
+    AlertCode::BlocksLost,
+    AlertCode::DataUnreadable,
+    AlertCode::PoolUnwritable,
+    AlertCode::SmbUnavailable,
+    AlertCode::UnderReplicated,
+];
 
 /// What a node sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,6 +68,7 @@ pub struct Notifier {
     notifications: Notifications,
     /// Two evaluations in a row must agree on a change, so that an election sends nothing.
     previous: Option<Evaluation>,
+    ages: Ages,
     agreed: watch::Sender<Option<Arc<Agreed>>>,
     /// By the ID of the notification's secret.
     senders: Supervisor<u64>,
@@ -69,10 +85,40 @@ struct Evaluation {
     is_complete: bool,
 }
 
+/// For how many evaluations in a row each alert has been present, by its key.
+#[derive(Default)]
+struct Ages(BTreeMap<String, u32>);
+
+impl Ages {
+    /// Counts an evaluation, and returns those of its alerts that are due to be sent, in their order.
+    fn advance(&mut self, alerts: &[v1::Alert]) -> Vec<v1::Alert> {
+        self.0 = alerts.iter().map(|alert| (alert.key(), self.of(alert).saturating_add(1))).collect();
+        let is_settled = |group: &AlertGroup<'_>| {
+            let is_symptom = SYMPTOMS.iter().any(|code| group.cause.is(*code));
+            self.of(group.cause) >= if is_symptom { SYMPTOM_EVALUATIONS } else { EVALUATIONS_MIN }
+        };
+        let groups = AlertGroup::all(alerts);
+        let settled: BTreeSet<_> =
+            groups.iter().filter(|group| is_settled(group)).flat_map(AlertGroup::members).map(v1::Alert::key).collect();
+        let is_due = |alert: &&v1::Alert| {
+            // That the tasks of a failed disk fail is no news, unless it outlasts the disk's alert.
+            let is_expected = alert.is(AlertCode::TaskFailing) && !alert.causes.is_empty();
+            // A cause that comes and goes must not hold back a consequence that stays.
+            let needed = if settled.contains(&alert.key()) { EVALUATIONS_MIN } else { SYMPTOM_EVALUATIONS + 1 };
+            alert.severity() >= v1::Severity::Warning && !is_expected && self.of(alert) >= needed
+        };
+        alerts.iter().filter(is_due).cloned().collect()
+    }
+
+    fn of(&self, alert: &v1::Alert) -> u32 {
+        self.0.get(&alert.key()).copied().unwrap_or_default()
+    }
+}
+
 /// The result of the last two evaluations.
 struct Agreed {
     role: Role,
-    /// The alerts to send that were in both, most severe first.
+    /// The alerts that are due to be sent, most severe first.
     firing: Vec<v1::Alert>,
     evaluations: [Evaluation; 2],
 }
@@ -90,7 +136,14 @@ impl Notifier {
     pub fn new(notifications: Notifications, runner: &TaskRunner, files: Files, path: PathBuf) -> Self {
         let senders = runner.supervisor(BACKOFF_MIN);
         let unrecorded = Arc::new(Mutex::new(Unrecorded { notices: BTreeMap::new(), files, path }));
-        Self { notifications, previous: None, agreed: watch::Sender::new(None), senders, unrecorded }
+        Self {
+            notifications,
+            previous: None,
+            ages: Ages::default(),
+            agreed: watch::Sender::new(None),
+            senders,
+            unrecorded,
+        }
     }
 
     /// Takes the result of an evaluation, with the most severe alerts first, and has what is due sent in the background.
@@ -101,16 +154,11 @@ impl Notifier {
             unreachable: unreachable.filter_map(|node| Some(node.node.as_ref()?.name.clone())).collect(),
             is_complete: !status.alerts.iter().any(|alert| alert.is(AlertCode::CheckFailed)),
         };
+        let firing = self.ages.advance(&status.alerts);
         let Some(previous) = self.previous.replace(current.clone()) else {
             self.unrecorded.lock().await.load().await;
             return Ok(());
         };
-        let is_firing = |alert: &&v1::Alert| {
-            // That the tasks of a failed disk fail is no news, unless it outlasts the disk's alert.
-            let is_expected = alert.is(AlertCode::TaskFailing) && !alert.causes.is_empty();
-            alert.severity() >= v1::Severity::Warning && previous.keys.contains(&alert.key()) && !is_expected
-        };
-        let firing = status.alerts.iter().filter(is_firing).cloned().collect();
         let all = self.notifications.state.read_local(|view| view.records::<Notification>()).await?;
         let wanted: BTreeMap<_, _> = all.into_iter().map(|stored| (stored.value.secret, stored.name)).collect();
         self.unrecorded.lock().await.notices.retain(|secret, _| wanted.contains_key(secret));
@@ -185,7 +233,7 @@ impl Sender {
             return Ok(());
         }
         let fired = new.iter().map(|(_, notice)| notice.clone()).collect();
-        let sent = self.send(&to.value, fired, cleared.values().copied().cloned().collect()).await;
+        let sent = self.send(&to.value, agreed, fired, cleared.values().copied().cloned().collect()).await;
         let record = |record: &mut Notification| match &sent {
             Ok(()) => {
                 record.failure = None;
@@ -201,10 +249,20 @@ impl Sender {
     }
 
     /// Sends a message, and sets the time of the next attempt.
-    async fn send(&mut self, to: &Notification, firing: Vec<Notice>, resolved: Vec<Notice>) -> Result<(), String> {
-        let Notifications { cluster, seed, clock, .. } = &self.notifications;
-        let lasting = to.delivered.values().filter(|notice| !resolved.contains(notice)).cloned().collect();
-        let message = Message::new(*cluster, firing, resolved, seed).with_lasting(lasting);
+    async fn send(
+        &mut self,
+        to: &Notification,
+        agreed: &Agreed,
+        firing: Vec<Notice>,
+        resolved: Vec<Notice>,
+    ) -> Result<(), String> {
+        let Notifications { seed, clock, .. } = &self.notifications;
+        let refresh = |(key, notice): (&String, &Notice)| {
+            let present = agreed.firing.iter().find(|alert| alert.key() == *key);
+            present.map_or_else(|| notice.clone(), |alert| notice.refreshed(alert))
+        };
+        let lasting = to.delivered.iter().filter(|(_, notice)| !resolved.contains(notice)).map(refresh).collect();
+        let message = Message::new(self.notifications.origin().await, firing, resolved, seed).with_lasting(lasting);
         if to.transport == Transport::Heartbeat {
             self.next_attempt = Some(clock.now() + HEARTBEAT_INTERVAL);
             return self.notifications.send(to, &message, SHORT_TIMEOUT).await;
@@ -219,7 +277,7 @@ impl Sender {
         let alert = agreed.firing.iter().find(|alert| alert.is(AlertCode::NoQuorum));
         let Some(alert) = alert.filter(|_| to.transport != Transport::Heartbeat) else { return };
         let notice = Notice::new(alert, to);
-        if let Err(error) = self.send(to, vec![notice.clone()], Vec::new()).await {
+        if let Err(error) = self.send(to, agreed, vec![notice.clone()], Vec::new()).await {
             tracing::warn!(notification = self.name, error, "failed to report the lost quorum");
             return;
         }
@@ -283,5 +341,35 @@ impl History {
     /// Remembers the start times of `alerts`, and forgets all others.
     pub fn remember(&self, alerts: &[v1::Alert]) {
         *self.0.lock() = alerts.iter().filter_map(|alert| Some((alert.key(), alert.start_time?))).collect();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn due(ages: &mut Ages, alerts: &[v1::Alert]) -> Vec<String> {
+        ages.advance(alerts).iter().map(v1::Alert::key).collect()
+    }
+
+    #[test]
+    fn consequence_that_appears_first_is_sent_together_with_its_cause() {
+        let mut ages = Ages::default();
+        let lost = AlertCode::BlocksLost.alert("", "");
+        for _ in 0..4 {
+            assert!(due(&mut ages, std::slice::from_ref(&lost)).is_empty());
+        }
+        let disk = AlertCode::DiskFailed.alert("n1:/d", "");
+        let alerts = [v1::Alert { causes: vec![disk.key()], ..lost }, disk];
+        assert!(due(&mut ages, &alerts).is_empty());
+        assert_eq!(due(&mut ages, &alerts), ["blocks_lost", "disk_failed n1:/d"]);
+    }
+
+    #[test]
+    fn consequence_without_a_cause_is_sent_in_the_end_and_delays_no_other_alert() {
+        let mut ages = Ages::default();
+        let alerts = [AlertCode::BlocksLost.alert("", ""), AlertCode::SiteFull.alert("s", "")];
+        let counts = Vec::from_iter((0..6).map(|_| due(&mut ages, &alerts).len()));
+        assert_eq!(counts, [0, 1, 1, 1, 1, 2]);
     }
 }

@@ -1,9 +1,10 @@
 //! Makes the text of an alert safe to show. It may quote paths and labels that any client can choose.
 
 use types::is_deceptive;
+use types::problem::Text;
 
-/// Longer texts are cut, which bounds records and messages.
-const LENGTH_MAX: usize = 1000;
+/// Texts with more bytes are cut, which bounds records and messages.
+pub(crate) const LENGTH_MAX: usize = 1000;
 /// The starts of addresses that chat and mail programs turn into links, and their replacements.
 const LINKS: [(&str, &str); 3] = [("http://", "http[:]//"), ("https://", "https[:]//"), ("www.", "www[.]")];
 
@@ -41,13 +42,10 @@ fn is_entity(text: &str) -> bool {
     text.trim_start_matches(|letter: char| letter.is_ascii_alphanumeric() || letter == '#').starts_with(';')
 }
 
-/// Shortens a long text. A command between backticks is kept whole or dropped, because a part of it may do something else.
-pub(crate) fn cut(text: &str) -> String {
-    let Some((end, _)) = text.char_indices().nth(LENGTH_MAX) else { return text.to_owned() };
-    let kept = text.split_at(end).0;
-    let is_in_command = !kept.matches('`').count().is_multiple_of(2);
-    let kept = kept.rsplit_once('`').filter(|_| is_in_command).map_or(kept, |(before, _)| before);
-    format!("{kept}…")
+/// Shortens a long text, and marks the cut.
+pub(crate) fn cut(text: Text) -> Text {
+    let kept = text.clone().truncated(LENGTH_MAX);
+    if kept == text { kept } else { types::text!("{}…", kept) }
 }
 
 #[cfg(test)]
@@ -69,12 +67,5 @@ mod tests {
         }
         let ordinary = "Run `holdfast snapshot rollback monday '/R&D/写真 [old]'` (file:///mnt, 5 @ 2).";
         assert_eq!(inert(ordinary), ordinary);
-    }
-
-    #[test]
-    fn command_is_not_cut_in_half() {
-        let start = "é".repeat(LENGTH_MAX - 20);
-        assert_eq!(cut(&start), start);
-        assert_eq!(cut(&format!("{start}`a` `rollback monday /home --changed-by bob`")), format!("{start}`a` …"));
     }
 }

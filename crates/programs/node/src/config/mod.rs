@@ -256,6 +256,7 @@ pub struct TieringConfig {
 #[serde(deny_unknown_fields, default)]
 pub struct AlertsConfig {
     /// Seconds between evaluations. A notification needs two, so it follows within about twice this time.
+    /// One that is usually the consequence of another waits for its cause for up to six.
     pub interval_seconds: u32,
 }
 

@@ -42,6 +42,8 @@ pub struct Member {
     pub identity: Identity,
     pub platform: Platform,
     pub config: Config,
+    /// The link in notifications; `None` if the console is disabled.
+    pub console_url: Option<String>,
     /// The task group of background tasks and of work that outlives its request.
     pub background: Tasks,
 
@@ -151,6 +153,7 @@ impl Member {
     pub fn notifications(&self) -> notify::Notifications {
         notify::Notifications {
             cluster: self.identity.cluster,
+            console_url: self.console_url.clone(),
             state: self.shared_state(),
             secrets: self.secrets.clone(),
             distributor: Arc::new(self.keyring.clone()),

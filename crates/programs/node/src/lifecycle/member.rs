@@ -222,6 +222,7 @@ fn assemble(daemon: &Arc<Daemon>, started: Started) -> Member {
         identity,
         platform: daemon.platform.clone(),
         config: config.clone(),
+        console_url: daemon.console.url(),
         background: files.background.clone(),
         space_meter: SpaceMeter::new(state.clone()),
         fsck_slot: Arc::new(tokio::sync::Semaphore::new(1)),
