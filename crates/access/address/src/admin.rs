@@ -9,7 +9,8 @@ use cluster::net::{Peers, Traffic};
 use cluster::{ClusterError, ReplicatedState};
 use namespace::View;
 use runtime::{Clock, blocking};
-use types::{Action, Condition, ErrorKind, Export, FloatingAddress, Node, Principal, RecordUpdate, Stored};
+use types::problem::{Span, Text};
+use types::{Action, Condition, ErrorKind, Export, FloatingAddress, Node, Principal, RecordUpdate, Stored, text};
 use wire::{AlertCode, ErrorCode, Failure, peer, v1};
 
 use crate::holder::list_interfaces;
@@ -264,9 +265,11 @@ fn obstacles(hosts: &[v1::AddressHost]) -> String {
 pub fn alerts(view: &View) -> Result<Vec<v1::Alert>> {
     let table = Table::read(view)?;
     let alert = |address: &FloatingAddress| {
-        let obstacles = obstacles(&message(view, &table, address)?.hosts);
+        let hindered = message(view, &table, address)?.hosts.into_iter().filter(|host| !host.obstacle.is_empty());
+        let obstacles = hindered.map(|host| text!("node {} {}", Span::node(host.node), Span::value(host.obstacle)));
+        let obstacles = Text::join(obstacles, "; ");
         let separator = if obstacles.is_empty() { "" } else { ": " };
-        let summary = format!("No node has the floating address {address}{separator}{obstacles}.");
+        let summary = text!("No node has the floating address {}{}{}.", Span::address(address), separator, obstacles);
         Ok(AlertCode::AddressUnassigned.alert(&address.ip.to_string(), summary))
     };
     let addresses = table.addresses.iter().map(|stored| &stored.value);

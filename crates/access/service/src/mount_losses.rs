@@ -5,7 +5,8 @@
 use control::{By, State, StateError};
 use namespace::{StoreError, View};
 use serde::{Deserialize, Serialize};
-use types::{Action, Condition, Principal, Record, RecordUpdate, Stored, Timestamp};
+use types::problem::{Span, Text};
+use types::{Action, Condition, Principal, Record, RecordUpdate, Stored, Timestamp, text};
 use wire::{AlertCode, v1};
 
 /// The most mounts whose reports are stored for one user. Further reports are only logged, so that a client can neither
@@ -65,28 +66,34 @@ impl Loss {
 
     fn alert(&self, user: &str) -> v1::Alert {
         let Self { mount, export, cause, paths, path_count, time, rescue_directory, conflicts, conflict_count } = self;
-        let export = export.as_ref().map(|name| format!(" in export {name}")).unwrap_or_default();
+        let export = || export.as_ref().map(|name| text!(" in export {}", Span::export(name))).unwrap_or_default();
         let mut events = Vec::new();
         if *conflict_count > 0 {
-            events.push(format!("had conflicts at {}{export}", list(conflicts, *conflict_count)));
+            events.push(text!("had conflicts at {}{}", list(conflicts, *conflict_count), export()));
         }
         if *path_count > 0 || events.is_empty() {
-            let changes = format!("changes to {}{export}", list(paths, *path_count));
+            let changes = text!("changes to {}{}", list(paths, *path_count), export());
             events.push(match rescue_directory.as_str() {
-                "" => format!("lost {changes}: {cause}"),
-                directory => format!("rescued {changes} into {directory}: {cause}"),
+                "" => text!("lost {}: {}", changes, Span::detail(cause)),
+                directory => text!("rescued {} into {}: {}", changes, Span::detail(directory), Span::detail(cause)),
             });
         }
-        let summary = format!("The mount {mount} of {user} has {}.", events.join(", and has "));
+        let summary = text!(
+            "The mount {} of {} has {}.",
+            Span::detail(mount),
+            Span::value(user),
+            Text::join(events, ", and has ")
+        );
         AlertCode::ChangesLost.alert(mount, summary).since(Some((*time).into()))
     }
 }
 
 /// Joins `paths` for a message. They are the first of `count` paths, and the number of the others is appended.
-fn list(paths: &[String], count: u64) -> String {
+fn list(paths: &[String], count: u64) -> Text {
+    let named = Text::join(paths.iter().map(Span::path), ", ");
     match count.saturating_sub(paths.len() as u64) {
-        0 => paths.join(", "),
-        others => format!("{} and {others} more paths", paths.join(", ")),
+        0 => named,
+        others => text!("{} and {} more paths", named, others),
     }
 }
 

@@ -6,11 +6,12 @@ use std::net::IpAddr;
 use cluster::membership::{Health, NodeStates};
 use namespace::View;
 use serde::{Deserialize, Serialize};
+use types::problem::{self, Remedy, Span};
 use types::{
     Condition, DomainAccount, DomainMember, Export, FloatingAddress, Lin, LocalGroup, LocalUser, Node, NodeId, Record,
-    RecordUpdate, SmbDomain,
+    RecordUpdate, SmbDomain, text,
 };
-use wire::{AlertCode, v1};
+use wire::{AlertCode, ErrorCode, v1};
 
 use crate::audience::Audience;
 use crate::{Problem, Result, features, leases};
@@ -225,23 +226,35 @@ pub fn obstacles(view: &View) -> Result<Vec<Option<Result<(), Problem>>>> {
 }
 
 /// Says why an address has no [`server`], unless a node is about to claim the shares on its own addresses.
-fn absence(view: &View, ip: IpAddr, share: &str) -> Result<Option<Problem>> {
+fn absence(view: &View, ip: IpAddr, share: &str) -> Result<Option<problem::Problem>> {
     if ip != Export::OWN_ADDRESS {
-        return Ok(Some(format!(
-            "no node has the address {ip}: see `holdfast address list`, or move the share to a node's own addresses with \
-             `holdfast export update {} --smb --address {}`",
-            types::shell_word(share),
-            Export::OWN_ADDRESS
-        )));
+        let remedies = [Remedy::show_address(ip), Remedy::move_share_to_node(share, Export::OWN_ADDRESS)];
+        let reason = text!("no node has the address {}", Span::address(ip));
+        return Ok(Some(ErrorCode::SmbNotApplied.problem(reason).with_remedies(remedies)));
     }
     if let Some(Node { name, .. }) = OwnServer::read(view)? {
-        return Ok(Some(format!(
-            "node {name}, which serves it on its own addresses, is down: start or remove the node, or move the shares to a \
-             floating address with `holdfast address update IP --take-shares`"
-        )));
+        let remedies = [Remedy::start_node(&name), Remedy::move_shares_to_address()];
+        let reason = text!("node {}, which serves it on its own addresses, is down", Span::node(&name));
+        return Ok(Some(ErrorCode::SmbNotApplied.problem(reason).with_remedies(remedies)));
     }
     let reasons: Option<Vec<_>> = obstacles(view)?.into_iter().flatten().map(Result::err).collect();
-    Ok(reasons.filter(|reasons| !reasons.is_empty()).map(|reasons| reasons.join("; ")))
+    Ok(reasons.filter(|reasons| !reasons.is_empty()).map(|reasons| problem::Problem::opaque(reasons.join("; "))))
+}
+
+/// Says why a share is not served, or not to all users.
+fn outage(view: &View, export: &Export) -> Result<Option<problem::Problem>> {
+    let Some(ip) = export.smb_address else { return Ok(None) };
+    if is_removed(view, export)? {
+        let remedies = [Remedy::restore_missing_files(), Remedy::delete_export(&export.name)];
+        return Ok(Some(ErrorCode::NoInode.problem("its directory has been removed").with_remedies(remedies)));
+    }
+    let Some((node, report)) = server(view, ip)? else { return absence(view, ip, &export.name) };
+    let describe = |reason| text!("on node {}, {}", Span::node(&node.name), Span::detail(reason));
+    Ok(report.and_then(|report| report.problem).map(describe).map(|text| ErrorCode::SmbNotApplied.problem(text)))
+}
+
+fn is_removed(view: &View, export: &Export) -> Result<bool> {
+    Ok(control::optional(view.attributes(export.root))?.is_none_or(|root| root.nlink == 0))
 }
 
 /// How far the slowest server has followed the records.
@@ -308,17 +321,16 @@ impl ShareStatus {
     /// Like [`Self::read`], but the server may still follow earlier records. This does not read the users.
     fn reported(view: &View, export: &Export) -> Result<Self> {
         let Some(ip) = export.smb_address else { return Ok(Self::default()) };
-        if control::optional(view.attributes(export.root))?.is_none_or(|root| root.nlink == 0) {
-            let problem = "its directory has been removed: restore it, or delete the export".to_owned();
-            return Ok(Self { problem: Some(problem), ..Self::default() });
+        let problem = outage(view, export)?.map(|problem| problem.to_string());
+        if is_removed(view, export)? {
+            return Ok(Self { problem, ..Self::default() });
         }
         match server(view, ip)? {
-            None => Ok(Self { problem: absence(view, ip, &export.name)?, ..Self::default() }),
-            Some((_, None)) => Ok(Self::default()),
-            Some((node, Some(Report { applied, problem, samba, .. }))) => Ok(Self {
+            None | Some((_, None)) => Ok(Self { problem, ..Self::default() }),
+            Some((node, Some(Report { applied, samba, .. }))) => Ok(Self {
                 host: None,
                 warning: samba.and_then(|version| warning(&node.name, &version)),
-                problem: problem.map(|problem| format!("on node {}, {problem}", node.name)),
+                problem,
                 node: applied.map(|_| node.name),
             }),
         }
@@ -339,9 +351,10 @@ fn warning(node: &str, version: &str) -> Option<String> {
 pub fn alerts(view: &View) -> Result<Vec<v1::Alert>> {
     let mut alerts = Vec::new();
     for share in shares(view)? {
-        if let Some(problem) = ShareStatus::reported(view, &share)?.problem {
-            let summary = format!("The SMB share {} is unavailable: {problem}.", share.name);
-            alerts.push(AlertCode::SmbUnavailable.alert(&share.name, summary));
+        if let Some(problem) = outage(view, &share)? {
+            let summary =
+                text!("The SMB share {} is unavailable: {}.", Span::export(&share.name), problem.text.clone());
+            alerts.push(AlertCode::SmbUnavailable.alert(&share.name, summary).reporting(&[problem]));
         }
     }
     Ok(alerts)

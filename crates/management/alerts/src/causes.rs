@@ -2,38 +2,38 @@
 //!
 //! A link needs evidence, such as replicas on the disk that has failed. Without any, an alert stands alone.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cluster::ClusterError;
-use cluster::repair::unreadable;
-use namespace::{Losses, LostSample, View};
-use types::{PgId, PlacementGroup, plural};
-use wire::{AlertCode as Code, v1};
-
-/// The extents among which an alert looks for the affected files. Beyond them, its count is a lower bound.
-const EXTENTS_MAX: usize = 20_000;
-/// The repairs of each replica that are checked for a lost block.
-const REPAIRS_MAX: usize = 100;
-const RESTART: &str = "A disk that was unmounted is not used again until you restart the server, or run \
-                       `systemctl restart holdfastd` on it.";
+use namespace::View;
+use types::problem::{Kind, Remedy, Span, Text};
+use wire::{AlertCode as Code, ErrorCode, v1};
 
 /// Sets the causes of the alerts, which must have their start times, and names the files, disks and sites concerned.
 /// Performs blocking I/O. Without the details if the state cannot be read, which other alerts report.
 pub fn explain(status: &mut v1::ClusterStatus, view: &View) {
-    if let Err(error) = explain_losses(status, view).and_then(|()| replace_ids(status, view)) {
+    if let Err(error) = crate::losses::explain(status, view).and_then(|()| replace_ids(status, view)) {
         tracing::debug!(%error, "cannot add details to the alerts");
     }
     link(status);
-    // The error of such a volume promises an attempt to reopen it, which only a restart makes.
-    let is_unmounted = |alert: &&mut v1::Alert| alert.is(Code::DiskFailed) && alert.remedy.contains("or unmounted");
-    for alert in status.alerts.iter_mut().filter(is_unmounted) {
-        alert.remedy = format!("{}{RESTART}", alert.remedy.split("The node reports").next().unwrap_or_default());
+    inherit_remedies(&mut status.alerts);
+}
+
+/// Puts the best remedy of each cause before those of its consequences, for readers who see one alert alone.
+fn inherit_remedies(alerts: &mut [v1::Alert]) {
+    let best = |alert: &v1::Alert| Some((alert.key(), Remedy::from(alert.remedies.first()?)));
+    let best: BTreeMap<_, _> = alerts.iter().filter_map(best).collect();
+    for alert in alerts.iter_mut().filter(|alert| !alert.causes.is_empty()) {
+        let inherited = Vec::from_iter(alert.causes.iter().filter_map(|cause| best.get(cause)).cloned());
+        // Waiting does not help while the cause lasts, unless that is the remedy of the cause.
+        let own = alert.typed_remedies().into_iter().filter(|remedy| *remedy != Remedy::wait_for_repair());
+        *alert = std::mem::take(alert).with_remedies(inherited.into_iter().chain(own));
     }
 }
 
 /// Completes the `causes` of each alert, and drops those that its check has suggested but that are not listed.
 fn link(status: &mut v1::ClusterStatus) {
-    let code = |alert: &v1::Alert| Code::ALL.iter().copied().find(|code| alert.is(*code));
+    let code = |alert: &v1::Alert| Code::from_name(&alert.code);
     let coded: Vec<_> = status.alerts.iter().filter_map(|alert| Some(Coded { code: code(alert)?, alert })).collect();
     let linked = |effect: &Coded<'_>| {
         let is_suggested = |cause: &Coded<'_>| effect.alert.causes.contains(&cause.alert.key());
@@ -60,7 +60,8 @@ fn explains(status: &v1::ClusterStatus, cause: &Coded<'_>, effect: &Coded<'_>) -
     let subject = &cause.alert.subject;
     let began = |coded: &Coded<'_>| coded.alert.start_time.map(|time| time.seconds);
     let is_later = began(effect) > began(cause);
-    let quotes = |text: &str| effect.alert.summary.contains(text);
+    let names = |kind| effect.alert.names(kind).any(|name| name == subject);
+    let reports = |code| effect.alert.reports(&code);
     let node = |name: &str| status.nodes.iter().find(|node| node_name(node) == name);
     match (cause.code, effect.code) {
         (Code::NodeDown, Code::NodeCatchingUp | Code::NodeNotInService)
@@ -82,18 +83,18 @@ fn explains(status: &v1::ClusterStatus, cause: &Coded<'_>, effect: &Coded<'_>) -
             node(&effect.alert.subject).is_some_and(|it| it.role() == v1::NodeRole::Voter)
         }
         (Code::BackupPartial, Code::BackupWarning) => {
-            let mut warnings = effect.alert.summary.split("; ");
-            effect.alert.subject == *subject && warnings.all(|warning| warning.contains("no intact replica"))
+            effect.alert.subject == *subject && effect.alert.error_codes == [ErrorCode::LostBlock.as_str()]
         }
         (Code::BlocksLost, Code::BlocksCorrupt) => status.nodes.len() == 1,
-        (Code::DataUnreadable | Code::BlocksLost, Code::BackupFailing) => quotes("no reachable intact replica"),
-        (Code::DataUnreadable | Code::BlocksLost, Code::ProtectionLagging) => quotes("that the cluster cannot read"),
-        (Code::DataDirFull, Code::BackupFailing | Code::SnapshotsFailing | Code::JobFailed) => {
-            quotes("below its reserve")
+        (Code::DataUnreadable | Code::BlocksLost, Code::BackupFailing | Code::ProtectionLagging) => {
+            reports(ErrorCode::LostBlock)
         }
-        (Code::NodeDown, Code::AddressUnassigned) => is_later && quotes(&format!("node {subject} is down")),
-        (Code::NodeDown, Code::SmbUnavailable) => quotes(&format!("node {subject}, which serves it")),
-        (Code::AddressUnassigned, Code::SmbUnavailable) => quotes(&format!("no node has the address {subject}:")),
+        (Code::DataDirFull, Code::BackupFailing | Code::SnapshotsFailing | Code::JobFailed) => {
+            reports(ErrorCode::DataDirFull)
+        }
+        (Code::NodeDown, Code::AddressUnassigned) => is_later && names(Kind::Node),
+        (Code::NodeDown, Code::SmbUnavailable) => names(Kind::Node),
+        (Code::AddressUnassigned, Code::SmbUnavailable) => names(Kind::Address),
         (Code::NodeDown | Code::DiskFailed | Code::DiskStalled, _) => {
             outage_explains(status, cause.alert, effect, is_later)
         }
@@ -109,7 +110,12 @@ fn outage_explains(status: &v1::ClusterStatus, outage: &v1::Alert, effect: &Code
     match effect.code {
         Code::UnderReplicated => has_replicas || is_rebuilding,
         Code::NoSpaceForReplicas => has_replicas,
-        Code::PoolUnwritable => has_replicas && !effect.alert.summary.contains("placement rule"),
+        Code::PoolUnwritable => has_replicas && !effect.alert.reports(&ErrorCode::RuleNotMet),
+        Code::BlocksCorrupt => {
+            let is_offline = |dir: &str| volumes.iter().any(|volume| volume.dir == dir);
+            outage.names(Kind::Node).any(|node| node == effect.alert.subject)
+                && effect.alert.names(Kind::Disk).all(is_offline)
+        }
         Code::TooFewNodes | Code::PlacementUnmet => has_replicas && is_later,
         Code::TaskFailing => status.nodes.iter().any(|node| {
             node_name(node) == effect.alert.subject
@@ -120,7 +126,7 @@ fn outage_explains(status: &v1::ClusterStatus, outage: &v1::Alert, effect: &Code
     }
 }
 
-/// Returns whether every task that keeps failing on a node works on a failed disk, or has its error.
+/// Returns whether every task that keeps failing on a node works on a failed disk, or has an error with its UUID or directory.
 fn disks_explain_tasks(node: &v1::NodeStatus) -> bool {
     let names_disk =
         |text: &str| node.failed_volumes.iter().any(|it| text.contains(&it.volume) || text.contains(&it.dir));
@@ -133,7 +139,7 @@ fn node_name(status: &v1::NodeStatus) -> &str {
 }
 
 /// Returns the volumes that an alert reports as unusable; none unless it is about a node that is down or a disk that fails.
-fn offline_volumes<'a>(status: &'a v1::ClusterStatus, alert: &v1::Alert) -> Vec<&'a v1::VolumeStatus> {
+pub fn offline_volumes<'a>(status: &'a v1::ClusterStatus, alert: &v1::Alert) -> Vec<&'a v1::VolumeStatus> {
     let mut offline = Vec::new();
     for node in &status.nodes {
         let name = node_name(node);
@@ -146,70 +152,27 @@ fn offline_volumes<'a>(status: &'a v1::ClusterStatus, alert: &v1::Alert) -> Vec<
     offline
 }
 
-/// Names the files that cannot be read, and suggests as causes the nodes and disks that have their data.
-fn explain_losses(status: &mut v1::ClusterStatus, view: &View) -> Result<(), ClusterError> {
-    let mut lost = None;
-    for code in [Code::BlocksLost, Code::DataUnreadable] {
-        let Some(index) = status.alerts.iter().position(|alert| alert.is(code)) else { continue };
-        let losses =
-            if code == Code::BlocksLost { cluster::repair::losses(view)? } else { unreadable(view, &status.nodes)? };
-        let mut causes = outages_behind(status, &losses, view)?;
-        let blocks = losses.count(|_| true, REPAIRS_MAX)?.blocks;
-        if lost.replace(blocks).is_some_and(|lost| lost >= blocks) {
-            causes.push(Code::BlocksLost.name().to_owned());
-        }
-        let Some(alert) = status.alerts.get_mut(index) else { continue };
-        alert.causes = causes;
-        if let Some(risk) = affected_files(&losses.sample(EXTENTS_MAX)?) {
-            alert.risk = risk;
-        }
-    }
-    Ok(())
-}
-
-/// Returns the keys of the alerts about the nodes and disks that have lost blocks; none if those do not explain every loss.
-fn outages_behind(status: &v1::ClusterStatus, losses: &Losses, view: &View) -> Result<Vec<String>, ClusterError> {
-    let groups = view.placement_groups()?;
-    let mut causes = Vec::new();
-    let mut explained = BTreeSet::new();
-    for alert in &status.alerts {
-        let volumes: Vec<types::VolumeId> =
-            offline_volumes(status, alert).iter().filter_map(|it| it.volume.parse().ok()).collect();
-        let is_hit = |group: &&PlacementGroup| group.replicas.iter().any(|replica| volumes.contains(&replica.volume));
-        let hit: BTreeSet<PgId> = groups.iter().filter(is_hit).map(|group| group.id).collect();
-        if losses.count(|pg| hit.contains(&pg), REPAIRS_MAX)?.blocks > 0 {
-            causes.push(alert.key());
-            explained.extend(hit);
-        }
-    }
-    let is_complete = losses.count(|pg| !explained.contains(&pg), REPAIRS_MAX)?.blocks == 0;
-    Ok(if is_complete { causes } else { Vec::new() })
-}
-
-/// Says which files cannot be read. Their names follow the first colon.
-fn affected_files(LostSample { files, examples, has_more }: &LostSample) -> Option<String> {
-    let bound = if *has_more { "At least " } else { "" };
-    let paths = Vec::from_iter(examples.iter().map(|path| String::from_utf8_lossy(path))).join(", ");
-    let others = if *files > examples.len() { " and others" } else { "" };
-    (*files > 0).then(|| format!("{bound}{} cannot be read: {paths}{others}.", plural(*files as u64, "file")))
-}
-
 /// Replaces the UUIDs of volumes and repositories, which the errors in summaries quote, with directories and names of sites.
 /// Suggests an unreachable site as the cause of the errors that quote its URL.
 fn replace_ids(status: &mut v1::ClusterStatus, view: &View) -> Result<(), ClusterError> {
     let sites = view.sites()?;
+    let volumes = status.nodes.iter().flat_map(|node| &node.volumes).filter(|volume| !volume.dir.is_empty());
+    let names = volumes.map(|volume| (volume.volume.clone(), &volume.dir));
+    let names = Vec::from_iter(names.chain(sites.iter().map(|site| (site.repository.to_string(), &site.name))));
+    let rename = |span: &Span| match span.kind {
+        Kind::Detail | Kind::Value => Span::new(
+            span.kind,
+            names.iter().fold(span.text.clone(), |text, (id, name)| text.replace(id.as_str(), name)),
+        ),
+        _ => span.clone(),
+    };
     for alert in &mut status.alerts {
-        for volume in status.nodes.iter().flat_map(|node| &node.volumes).filter(|volume| !volume.dir.is_empty()) {
-            alert.summary = alert.summary.replace(&volume.volume, &volume.dir);
+        let summary: Text = alert.summary_text().spans().iter().map(rename).collect();
+        if [Code::JobFailed, Code::TieringFailing, Code::LocksNotExtended].iter().any(|code| alert.is(*code)) {
+            let quoted = sites.iter().filter(|site| summary.spans().iter().any(|span| span.text.contains(&site.url)));
+            alert.causes.extend(quoted.map(|site| Code::SiteUnreachable.key(&site.name)));
         }
-        for site in &sites {
-            let id = site.repository.to_string();
-            alert.summary = alert.summary.replace(&format!(" (repository {id})"), "").replace(&id, &site.name);
-            let uses_site = [Code::JobFailed, Code::TieringFailing, Code::LocksNotExtended].map(|code| alert.is(code));
-            if uses_site.contains(&true) && alert.summary.contains(&site.url) {
-                alert.causes.push(Code::SiteUnreachable.alert(&site.name, "").key());
-            }
-        }
+        *alert = std::mem::take(alert).with_summary(summary);
     }
     Ok(())
 }
@@ -220,8 +183,28 @@ mod tests {
 
     use super::*;
 
-    fn at(seconds: i64, code: Code, subject: &str, summary: &str) -> v1::Alert {
+    fn at(seconds: i64, code: Code, subject: &str, summary: impl Into<Text>) -> v1::Alert {
         code.alert(subject, summary).since(Some(types::Timestamp { seconds, nanoseconds: 0 }.into()))
+    }
+
+    fn reporting(alert: v1::Alert, codes: &[ErrorCode]) -> v1::Alert {
+        alert.reporting(&Vec::from_iter(codes.iter().map(|code| code.problem(""))))
+    }
+
+    #[test]
+    fn failure_belongs_to_a_cause_by_its_code_and_never_by_its_wording() {
+        let cause = || at(1, Code::DataUnreadable, "", "");
+        let failing = |summary: &'static str| at(2, Code::BackupFailing, "p", summary);
+        assert_eq!(groups(vec![cause(), reporting(failing(""), &[ErrorCode::LostBlock])]).len(), 1);
+        assert_eq!(groups(vec![cause(), failing("no reachable intact replica")]).len(), 2);
+    }
+
+    #[test]
+    fn consequence_advises_the_remedy_of_its_cause_instead_of_waiting() {
+        let down = at(1, Code::NodeDown, "a", "");
+        let mut alerts = [v1::Alert { causes: vec![down.key()], ..at(2, Code::UnderReplicated, "", "") }, down];
+        inherit_remedies(&mut alerts);
+        assert_eq!(alerts[0].typed_remedies(), [Remedy::start_node("a")]);
     }
 
     /// Returns the keys in each group. The voter `a` has replicas, and the learner `b` has none.
@@ -241,18 +224,18 @@ mod tests {
 
     #[test]
     fn share_on_the_addresses_of_a_node_belongs_to_its_outage() {
-        let share = |node| at(2, Code::SmbUnavailable, "home", &format!("node {node}, which serves it on its own"));
-        let count = |node| groups(vec![at(1, Code::NodeDown, "a", ""), share(node)]).len();
+        let share = |node: &str| at(2, Code::SmbUnavailable, "home", Span::node(node));
+        let count = |node: &str| groups(vec![at(1, Code::NodeDown, "a", ""), share(node)]).len();
         assert_eq!(["a", "b"].map(count), [1, 2]);
     }
 
     #[test]
     fn consequences_of_consequences_belong_to_the_first_cause() {
         let alerts = vec![
-            at(2, Code::SmbUnavailable, "home", "no node has the address 10.0.0.1: see"),
-            at(2, Code::AddressUnassigned, "10.0.0.1", "node a is down"),
+            at(2, Code::SmbUnavailable, "home", Span::address("10.0.0.1")),
+            at(2, Code::AddressUnassigned, "10.0.0.1", Span::node("a")),
             at(1, Code::NodeDown, "a", ""),
-            at(2, Code::SmbUnavailable, "other", "no node has the address 10.0.0.10: see"),
+            at(2, Code::SmbUnavailable, "other", Span::address("10.0.0.10")),
         ];
         assert_eq!(
             groups(alerts),
@@ -267,9 +250,12 @@ mod tests {
             [at(1, Code::NoQuorum, "", ""), at(1, Code::NodeDown, "b", "")],
             [at(2, Code::NoQuorum, "", ""), at(1, Code::BackupOverdue, "p", "")],
             [at(2, Code::NodeDown, "a", ""), at(1, Code::TooFewNodes, "default", "")],
-            [at(2, Code::PoolUnwritable, "p", "its placement rule excludes"), at(1, Code::NodeDown, "a", "")],
-            [at(1, Code::DataUnreadable, "", ""), at(2, Code::BackupFailing, "p", "403 Forbidden")],
-            [at(1, Code::BackupPartial, "p", ""), at(1, Code::BackupWarning, "p", "/l is a link; no intact replica")],
+            [reporting(at(2, Code::PoolUnwritable, "p", ""), &[ErrorCode::RuleNotMet]), at(1, Code::NodeDown, "a", "")],
+            [at(1, Code::DataUnreadable, "", ""), reporting(at(2, Code::BackupFailing, "p", ""), &[ErrorCode::Site])],
+            [
+                at(1, Code::BackupPartial, "p", ""),
+                reporting(at(1, Code::BackupWarning, "p", ""), &[ErrorCode::Backup, ErrorCode::LostBlock]),
+            ],
             [at(1, Code::VolumeFull, "a:/1", ""), at(1, Code::VolumeNearlyFull, "a:/2", "")],
         ];
         for alerts in independent {

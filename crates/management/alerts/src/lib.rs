@@ -4,6 +4,7 @@
 //! consequences to their causes. It therefore sits above nearly every other crate.
 
 mod causes;
+mod losses;
 mod quotas;
 
 use std::cmp::Reverse;
@@ -21,7 +22,8 @@ use namespace::View;
 use notify::{History, Notifier, Role};
 use runtime::metrics::{Family, Gauge, Labels};
 use runtime::{Clock, Metrics};
-use types::{Stored, Timestamp, User};
+use types::problem::{Remedy, Span, Text};
+use types::{Stored, Timestamp, User, text};
 use wire::{AlertCode, Failure, JobName, v1};
 
 /// Long, because replacing the CA involves every node and client.
@@ -56,8 +58,9 @@ impl Alerts {
 
     /// Returns what can be said without reading the state, if this node's metadata is damaged.
     pub fn of_damage(&self) -> Option<v1::ClusterStatus> {
-        let summary = format!("The metadata of node {} is damaged: {}.", self.name, self.state.consensus.damage()?);
-        Some(self.unknown_status(vec![AlertCode::MetadataDamaged.alert(&self.name, summary)]))
+        let damage = self.state.consensus.damage()?.to_string();
+        let is_alone = self.state.consensus.status().members.len() <= 1;
+        Some(self.unknown_status(vec![cluster::metadata_damage(&self.name, &damage, is_alone)]))
     }
 
     /// Returns a status without nodes and pools. The alerts say why they are unknown.
@@ -81,7 +84,7 @@ impl Alerts {
         let mut status = status.unwrap_or_else(|error| self.of_damage().unwrap_or_else(|| unknown(error)));
         let now = wall_time(&self.clock);
         let mut alerts = std::mem::take(&mut status.alerts);
-        alerts.extend(status.nodes.iter().filter_map(|node| of_node_certificate(node, now)));
+        alerts.extend(status.nodes.iter().filter_map(|node| of_node_certificate(node, status.nodes.len() == 1, now)));
         alerts.extend(status.nodes.iter().flat_map(|node| of_listener_certificates(node, now)));
         let root = self.roots.borrow().current();
         alerts.extend(root.ok().and_then(|root| of_authority(root.expires(), now)));
@@ -149,7 +152,7 @@ fn of_jobs(view: &View, now: Timestamp) -> Result<Vec<v1::Alert>, ClusterError> 
 
 fn of_tiering(view: &View) -> Result<Vec<v1::Alert>, ClusterError> {
     let alert = |(subject, problem): (String, String)| {
-        AlertCode::TieringFailing.alert(&subject, format!("The tiering of {subject} fails: {problem}."))
+        AlertCode::TieringFailing.alert(&subject, text!("The tiering of {} fails: {}.", Span::value(&subject), problem))
     };
     Ok(tiering::status(view, |_| true)?.problems.into_iter().map(alert).collect())
 }
@@ -159,34 +162,43 @@ fn of_certificate(user: &User, now: Timestamp) -> Option<v1::Alert> {
     if !is_certified || !auth::is_expiring(user.expires, user.lifetime_seconds, now) {
         return None;
     }
-    let summary = expiry(&format!("user {}", user.name), user.expires, now);
-    Some(AlertCode::CertificateExpiring.alert(&user.name, summary))
+    let name = &user.name;
+    let summary = expiry(text!("user {}", Span::user(name)), user.expires, now);
+    // No certificate outlasts its account.
+    let extension = user.ends.is_some_and(|ends| ends <= user.expires).then(|| Remedy::extend_account(name));
+    Some(AlertCode::CertificateExpiring.alert(name, summary).preferring(extension))
 }
 
-fn of_node_certificate(status: &v1::NodeStatus, now: Timestamp) -> Option<v1::Alert> {
+fn of_node_certificate(status: &v1::NodeStatus, is_alone: bool, now: Timestamp) -> Option<v1::Alert> {
     let expires = Timestamp { seconds: status.certificate_expiry_time?.seconds, nanoseconds: 0 };
     let node = &status.node.as_ref()?.name;
-    Some(AlertCode::NodeCertificateExpiring.alert(node, expiry(&format!("node {node}"), expires, now)))
+    let summary =
+        text!("{} Its automatic renewal has failed.", expiry(text!("node {}", Span::node(node)), expires, now));
+    let alert = AlertCode::NodeCertificateExpiring.alert(node, summary);
+    Some(if is_alone { alert.with_remedies([Remedy::read_node_log(node)]) } else { alert })
 }
 
 fn of_listener_certificates(status: &v1::NodeStatus, now: Timestamp) -> Vec<v1::Alert> {
     let alert = |v1::ListenerCertificate { listener, expiry_time }: &v1::ListenerCertificate| {
         let expires = Timestamp { seconds: expiry_time.as_ref()?.seconds, nanoseconds: 0 };
         let node = &status.node.as_ref()?.name;
-        let summary = expiry(&format!("the {listener} listener of node {node}"), expires, now);
-        Some(AlertCode::ListenerCertificateExpiring.alert(&format!("{node}:{listener}"), summary))
+        let summary =
+            expiry(text!("the {} listener of node {}", Span::value(listener), Span::node(node)), expires, now);
+        let alert = AlertCode::ListenerCertificateExpiring.alert(&format!("{node}:{listener}"), summary);
+        Some(alert.with_remedies([Remedy::replace_listener_certificate(node)]))
     };
     status.expiring_certificates.iter().filter_map(alert).collect()
 }
 
 fn of_authority(expires: Timestamp, now: Timestamp) -> Option<v1::Alert> {
-    (expires.seconds_after(now) <= AUTHORITY_NOTICE_SECONDS)
-        .then(|| AlertCode::AuthorityExpiring.alert("", expiry("the cluster's CA", expires, now)))
+    (expires.seconds_after(now) <= AUTHORITY_NOTICE_SECONDS).then(|| {
+        AlertCode::AuthorityExpiring.alert("", expiry(text!("the cluster's certificate authority"), expires, now))
+    })
 }
 
-fn expiry(owner: &str, expires: Timestamp, now: Timestamp) -> String {
+fn expiry(owner: Text, expires: Timestamp, now: Timestamp) -> Text {
     let tense = if expires.seconds_after(now) == 0 { "expired" } else { "expires" };
-    format!("The certificate of {owner} {tense} at {}.", policy::schedule::utc(expires))
+    text!("The certificate of {} {} at {}.", owner, tense, Span::time(expires))
 }
 
 /// The task that evaluates the alerts, exports them as metrics and sends notifications.
@@ -214,8 +226,9 @@ impl AlertMonitor {
     }
 
     fn export(&mut self, alerts: &[v1::Alert]) {
-        // The encoder does not escape label values, and a subject may be a path.
-        let subject = |alert: &v1::Alert| alert.subject.replace(|c: char| c.is_control() || c == '"' || c == '\\', "_");
+        // Metrics need no login, so they name no file. The encoder does not escape label values.
+        let subject =
+            |alert: &v1::Alert| alert.public_subject().replace(|c: char| c.is_control() || c == '"' || c == '\\', "_");
         let labels = |alert: &v1::Alert| {
             vec![("code", alert.code.clone()), ("severity", alert.severity().name()), ("subject", subject(alert))]
         };

@@ -4,7 +4,8 @@ use std::cmp::Reverse;
 
 use cluster::{ClusterError, ReplicatedState};
 use namespace::View;
-use types::{Account, Quota, Resource};
+use types::problem::{Remedy, Span, Text};
+use types::{Account, Quota, Resource, text};
 use web::format;
 use wire::{AlertCode, v1};
 
@@ -16,7 +17,7 @@ const QUOTAS_PER_READ: usize = 1024;
 /// The usage of one resource of a quota.
 #[derive(Clone, Copy, Debug)]
 struct Usage {
-    account: Account,
+    quota: Quota,
     resource: Resource,
     used: u64,
     /// Positive.
@@ -27,7 +28,7 @@ impl Usage {
     /// Returns the fuller resource, if it is nearly full. A limit of 0 forbids writing on purpose.
     fn nearly_full(quota: &Quota) -> Option<Self> {
         let usage = |resource, used, limit: Option<u64>| {
-            limit.filter(|limit| *limit > 0).map(|limit| Self { account: quota.account, resource, used, limit })
+            limit.filter(|limit| *limit > 0).map(|limit| Self { quota: *quota, resource, used, limit })
         };
         let bytes = usage(Resource::Bytes, quota.used_bytes, quota.limits.bytes);
         let inodes = usage(Resource::Inodes, quota.used_inodes, quota.limits.inodes);
@@ -40,14 +41,41 @@ impl Usage {
         u64::try_from(u128::from(self.used) * 100 / u128::from(self.limit)).unwrap_or(u64::MAX)
     }
 
-    fn summary(&self, subject: &str) -> String {
+    fn summary(&self, owner: Text) -> Text {
         let amounts = match self.resource {
             Resource::Bytes => format!("{} of {}", format::bytes(self.used), format::bytes(self.limit)),
-            Resource::Inodes => format!("{} of {} inodes", format::count(self.used), format::count(self.limit)),
+            Resource::Inodes => {
+                format!("{} of {} files and folders", format::count(self.used), format::count(self.limit))
+            }
         };
-        let state = if self.used >= self.limit { "full".to_owned() } else { format!("{}% full", self.percent()) };
-        format!("The quota of {subject} is {state}: {amounts}.")
+        let state = if self.used >= self.limit { text!("full") } else { text!("{}% full", self.percent()) };
+        text!("The quota of {} is {}: {}.", owner, state, Span::value(amounts))
     }
+
+    /// Returns the remedy that doubles each limit that is nearly reached. Its command sets both limits, so a quota that
+    /// lacks a limit in bytes gets none.
+    fn raise(&self, owner: &Span) -> Option<Remedy> {
+        let Quota { account, limits, used_bytes, used_inodes, .. } = self.quota;
+        let raised = |used: u64, limit: u64| {
+            let is_near = limit > 0 && u128::from(used) * 100 >= u128::from(limit) * u128::from(WARNING_PERCENT);
+            if is_near { limit.max(used).saturating_mul(2) } else { limit }
+        };
+        let bytes = raised(used_bytes, limits.bytes?);
+        let inodes = raised(used_inodes, limits.inodes?);
+        let size = exact_size(bytes);
+        Some(match account {
+            Account::Directory(_) => Remedy::raise_directory_quota(&owner.text, size, inodes),
+            Account::User(_) => Remedy::raise_user_quota(&owner.text, size, inodes),
+            Account::Group(_) => Remedy::raise_group_quota(&owner.text, size, inodes),
+        })
+    }
+}
+
+/// Writes a size as an argument, in the largest unit that divides it.
+fn exact_size(bytes: u64) -> String {
+    let units = [(1 << 40, "TiB"), (1 << 30, "GiB"), (1_000_000_000, "GB"), (1 << 20, "MiB"), (1_000_000, "MB")];
+    let (size, unit) = units.into_iter().find(|(size, _)| bytes.is_multiple_of(*size)).unwrap_or((1, "B"));
+    format!("{}{unit}", bytes / size)
 }
 
 /// Returns an alert for each of the fullest quotas. The last one counts those that have none. Performs blocking I/O.
@@ -65,25 +93,35 @@ pub fn alerts(state: &ReplicatedState, view: &View) -> Result<Vec<v1::Alert>, Cl
         fullest.sort_by_key(|usage: &Usage| Reverse(usage.percent()));
         fullest.truncate(ALERTS_MAX);
     }
-    let mut alerts = Vec::new();
-    for usage in &fullest {
-        let subject = subject(state, view, usage.account)?;
-        alerts.push(AlertCode::QuotaNearlyFull.alert(&subject, usage.summary(&subject)));
-    }
-    if let Some(last) = alerts.last_mut().filter(|_| count > ALERTS_MAX) {
-        last.summary = format!("{} Further quotas that are nearly full: {}.", last.summary, count - ALERTS_MAX);
+    let mut alerts = fullest.iter().map(|usage| alert(state, view, usage)).collect::<Result<Vec<_>, _>>()?;
+    if let Some(last) = alerts.pop_if(|_| count > ALERTS_MAX) {
+        let summary = text!("{} Further quotas that are nearly full: {}.", last.summary_text(), count - ALERTS_MAX);
+        alerts.push(last.with_summary(summary));
     }
     Ok(alerts)
 }
 
-/// Returns the path of a directory, or a name such as `user ann`.
-fn subject(state: &ReplicatedState, view: &View, account: Account) -> Result<String, ClusterError> {
-    Ok(match account {
+/// The subject is the path of a directory, or a name such as `user ann`.
+fn alert(state: &ReplicatedState, view: &View, usage: &Usage) -> Result<v1::Alert, ClusterError> {
+    let account = usage.quota.account;
+    let (noun, owner) = match account {
         Account::Directory(lin) => {
-            view.directory_path(lin)?.map_or_else(|| account.to_string(), |path| client::printable(&path))
+            let Some(path) = view.directory_path(lin)? else {
+                let summary = usage.summary(text!("a removed directory"));
+                return Ok(AlertCode::QuotaNearlyFull.alert(&account.to_string(), summary));
+            };
+            ("", Span::path(client::printable(&path)))
         }
-        Account::User(_) | Account::Group(_) => state.directory(view)?.account_name(account),
-    })
+        Account::User(uid) => {
+            ("user ", Span::user(state.directory(view)?.user_name(uid).unwrap_or_else(|| uid.to_string())))
+        }
+        Account::Group(gid) => {
+            ("group ", Span::group(state.directory(view)?.group_name(gid).unwrap_or_else(|| gid.to_string())))
+        }
+    };
+    let subject = format!("{noun}{}", owner.text);
+    let raise = usage.raise(&owner);
+    Ok(AlertCode::QuotaNearlyFull.alert(&subject, usage.summary(text!("{}{}", noun, owner))).preferring(raise))
 }
 
 #[cfg(test)]
@@ -98,12 +136,24 @@ mod tests {
             let limits = Limits { bytes, inodes };
             let quota =
                 Quota { account: Account::User(7), limits, used_bytes, used_inodes, state: QuotaState::Enforced };
-            Usage::nearly_full(&quota).map(|usage| usage.summary("/a"))
+            Usage::nearly_full(&quota).map(|usage| usage.summary("/a".into()).to_string())
         };
         assert_eq!(summary(899, Some(1000), 8, Some(10)), None);
         assert_eq!(summary(5, None, 5, Some(0)), None);
         assert_eq!(summary(900, Some(1000), 0, None).unwrap(), "The quota of /a is 90% full: 900 B of 1000 B.");
-        assert_eq!(summary(999, Some(1000), 10, Some(10)).unwrap(), "The quota of /a is full: 10 of 10 inodes.");
+        assert_eq!(
+            summary(999, Some(1000), 10, Some(10)).unwrap(),
+            "The quota of /a is full: 10 of 10 files and folders."
+        );
         assert!(summary(u64::MAX, Some(1), 0, None).unwrap().contains("is full"));
+    }
+
+    #[test]
+    fn only_the_limit_that_is_nearly_reached_is_raised() {
+        let limits = Limits { bytes: Some(10 << 30), inodes: Some(500) };
+        let state = QuotaState::Enforced;
+        let quota = Quota { account: Account::User(7), limits, used_bytes: 9 << 30, used_inodes: 3, state };
+        let remedy = Usage::nearly_full(&quota).unwrap().raise(&Span::user("ann"));
+        assert_eq!(remedy, Some(Remedy::raise_user_quota("ann", "20GiB", 500)));
     }
 }

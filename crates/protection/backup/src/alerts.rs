@@ -5,9 +5,9 @@ use std::collections::VecDeque;
 use control::StateError;
 use namespace::{Failure, View};
 use parking_lot::Mutex;
-use policy::schedule::utc;
-use types::{FileKind, Health, Lin, Revision, Timestamp, rounded_bytes};
-use wire::{AlertCode, v1};
+use types::problem::{Remedy, Span};
+use types::{FileKind, Health, Lin, Revision, Timestamp, text};
+use wire::{AlertCode, JobName, v1};
 
 use crate::exposure::{Detail, ExposureCache};
 use crate::ransomware::Findings;
@@ -79,8 +79,8 @@ fn of_schedules(view: &View, now: Timestamp, cache: &AlertCache) -> Result<Vec<v
         Ok(exposures) => alerts.extend(exposures.iter().filter_map(|exposure| of_exposure(exposure, &schedules))),
         // The other alerts must not depend on this one.
         Err(error) => {
-            let summary = format!("The unprotected changes cannot be determined: {error}.");
-            alerts.push(AlertCode::ProtectionLagging.alert("", summary));
+            let summary = text!("The unprotected changes cannot be determined: {}.", Span::detail(error));
+            alerts.push(AlertCode::ProtectionLagging.alert("", summary).with_remedies([Remedy::check_metadata()]));
         }
     }
     Ok(alerts)
@@ -88,7 +88,8 @@ fn of_schedules(view: &View, now: Timestamp, cache: &AlertCache) -> Result<Vec<v
 
 /// The node lists this alert only while it has consequences.
 fn unreachable(site: &str) -> v1::Alert {
-    AlertCode::SiteUnreachable.alert(site, format!("Site {site} could not be reached, or has refused access."))
+    AlertCode::SiteUnreachable
+        .alert(site, text!("Site {} could not be reached, or has refused access.", Span::site(site)))
 }
 
 fn of_sites(view: &View) -> Result<Vec<v1::Alert>, StateError> {
@@ -98,7 +99,7 @@ fn of_sites(view: &View) -> Result<Vec<v1::Alert>, StateError> {
         alerts.extend(history.object_lock_alert(&site));
         alerts.extend(history.lowering_alert(view));
         if site.state.kit_outdated {
-            let summary = format!("The recovery kit of site {} has its former address.", site.name);
+            let summary = text!("The recovery kit of site {} has its former address.", Span::site(&site.name));
             alerts.push(AlertCode::KitOutdated.alert(&site.name, summary));
         }
         let space = SiteSpace::of(view, site.id)?;
@@ -123,13 +124,15 @@ fn of_policies(view: &View) -> Result<Vec<v1::Alert>, StateError> {
     for policy in view.policies()? {
         if policy.targets.iter().any(|target| target.released.is_some()) {
             let name = &policy.spec.name;
-            let summary =
-                format!("The base snapshot of policy {name} was deleted to free space. Its backups are intact.");
+            let summary = text!(
+                "The snapshot of the last backup of policy {} was deleted to free space. Its backups are intact.",
+                Span::policy(name)
+            );
             alerts.push(AlertCode::BaseReleased.alert(name, summary));
         }
     }
     for (policy, time) in view.falling_minimums()? {
-        let summary = format!("The minimum retention of policy {policy} falls at {:.0}.", utc(time));
+        let summary = text!("The minimum retention of policy {} falls at {}.", Span::policy(&policy), Span::time(time));
         alerts.push(AlertCode::ProtectionLowered.alert(&format!("policy {policy}"), summary));
     }
     Ok(alerts)
@@ -169,12 +172,8 @@ fn of_exposure(exposure: &v1::Exposure, schedules: &[ScheduleStatus]) -> Option<
     let is_paused = status.is_some_and(|status| status.schedule.spec.paused);
     // The other alerts advise a backup, which would lack the files that are still to be restored.
     if is_paused && (exposure.problem.is_none() || exposure.recovery_point.is_none()) {
-        let remedy = format!(
-            "If a promotion has paused it, restore its missing files first. Then run `holdfast policy \
-             resume {policy}`."
-        );
-        let alert = AlertCode::BackupWaiting.alert(policy, format!("Policy {policy} is paused."));
-        return Some(v1::Alert { subject, remedy, ..alert });
+        let alert = AlertCode::BackupWaiting.alert(&subject, text!("Policy {} is paused.", Span::policy(policy)));
+        return Some(alert.with_remedies([Remedy::resume_policy(policy)]));
     }
     if let Some(problem) = &exposure.problem {
         let alert = AlertCode::ProtectionLagging.alert(&subject, format!("Policy {policy} at site {site}: {problem}."));
@@ -182,19 +181,20 @@ fn of_exposure(exposure: &v1::Exposure, schedules: &[ScheduleStatus]) -> Option<
         let causes = [AlertCode::SiteUnreachable, AlertCode::SiteFull].into_iter().filter(|_| is_stalled);
         return Some(v1::Alert { causes: causes.map(|code| code.alert(site, "").key()).collect(), ..alert });
     }
-    let spec = &status?.schedule.spec;
+    let status = status?;
+    let has_schedule = status.schedule.spec.expression.is_some();
     let summary = if exposure.recovery_point.is_none() {
-        format!("Waiting for the first backup of policy {policy} at site {site}.")
-    } else if exposure.changed && !exposure.continuous && spec.expression.is_none() {
+        text!("Waiting for the first backup of policy {} at site {}.", Span::policy(policy), Span::site(site))
+    } else if exposure.changed && !exposure.continuous && !has_schedule {
         // Such a policy is never overdue, however old its backup is.
-        format!("Policy {policy} has changes that site {site} lacks, and no schedule.")
+        text!("Policy {} has changes that site {} lacks, and no schedule.", Span::policy(policy), Span::site(site))
     } else {
         return None;
     };
-    let alert = AlertCode::BackupWaiting.alert(policy, summary);
-    let running =
-        status?.running_job().map(|job| format!("A backup is running: see `holdfast job show backup-{job}`."));
-    Some(v1::Alert { subject, remedy: running.unwrap_or(alert.remedy), ..alert })
+    let running = status.running_job().map(|job| Remedy::wait_for_job(JobName::backup(job)));
+    let backup = running.unwrap_or_else(|| Remedy::run_backup(policy));
+    let remedies = std::iter::once(backup).chain((!has_schedule).then(|| Remedy::schedule_policy(policy)));
+    Some(AlertCode::BackupWaiting.alert(&subject, summary).with_remedies(remedies))
 }
 
 /// Reports the files outside the paths of all policies. Those that a policy excludes were left out on purpose.
@@ -203,8 +203,8 @@ fn of_uncovered_files(view: &View, roots: &[String]) -> Result<Option<v1::Alert>
     let mut pending = VecDeque::from_iter((!is_root("")).then(|| (Lin::ROOT, String::new())));
     let mut budget = ENTRIES_MAX;
     let mut example = None;
-    let mut directories = 0;
-    let mut files = 0;
+    let mut directories = 0_u64;
+    let mut files = 0_u64;
     let mut bytes = 0_u64;
     while budget > 0
         && let Some((directory, path)) = pending.pop_front()
@@ -226,15 +226,24 @@ fn of_uncovered_files(view: &View, roots: &[String]) -> Result<Option<v1::Alert>
         }
     }
     let bound = if budget == 0 { "at least " } else { "" };
-    let size = rounded_bytes(bytes);
     let summary = match (example, pending.back()) {
         (None, None) => return Ok(None),
-        _ if roots.is_empty() => {
-            format!("No backup policies: {} in no policy.", rounded_bytes(view.usage().bytes))
+        _ if roots.is_empty() => text!("No backup policies: {} in no policy.", Span::bytes(view.usage().bytes)),
+        (Some(example), _) => {
+            text!(
+                "Files in no policy: {}{}, with {}{}, such as {}.",
+                bound,
+                files,
+                bound,
+                Span::bytes(bytes),
+                Span::path(example)
+            )
         }
-        (Some(example), _) => format!("Files in no policy: {bound}{files}, with {bound}{size}, such as {example}."),
         // The directories that were not read may contain files.
-        (None, Some((_, example))) => format!("Directories in no policy: at least {directories}, such as {example}."),
+        (None, Some((_, example))) => {
+            text!("Directories in no policy: at least {}, such as {}.", directories, Span::path(example))
+        }
     };
-    Ok(Some(AlertCode::NoPolicy.alert("", summary)))
+    let remedy = if roots.is_empty() { Remedy::protect_files() } else { Remedy::extend_policy() };
+    Ok(Some(AlertCode::NoPolicy.alert("", summary).with_remedies([remedy])))
 }

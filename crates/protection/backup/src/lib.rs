@@ -23,6 +23,7 @@ mod continuous;
 pub mod conversion;
 mod coverage;
 mod exposure;
+mod fallback;
 #[cfg(test)]
 #[path = "../tests/internal/fixture.rs"]
 mod fixture;
@@ -57,6 +58,7 @@ pub use configuration::{
 pub use context::{BackupContext, BlockExcerpt, BlockReadError, BlockSource, Keys, Peers, Sites};
 pub use coverage::VerifiedCoverage;
 pub use exposure::exposures;
+pub use fallback::Fallback;
 pub use metrics::BackupMetrics;
 pub use options::Options;
 pub use parity::ParityMonitor;

@@ -13,9 +13,10 @@ use control::{By, State, StateError, Task, optional};
 use namespace::View;
 use runtime::Clock;
 use tokio::time::Instant;
+use types::problem::{Problem, Span};
 use types::{
     BlockLocation, Condition, Lin, ParityBackup, PgId, PublishedExtent, RecordUpdate, Revision, SetDefinition, SiteId,
-    Stored, Target,
+    Stored, Target, text,
 };
 use wire::{ErrorCode, Failure};
 
@@ -70,10 +71,10 @@ impl ParityMonitor {
         Self { state, last: None }
     }
 
-    async fn check(&self, inputs: &Inputs, clock: &Clock) -> Result<Option<String>, StateError> {
+    async fn check(&self, inputs: &Inputs, clock: &Clock) -> Result<Option<Problem>, StateError> {
         if inputs.sets.is_empty() {
             let problem = "Blocks have a single parity shard, but no policy has a verified backup at an intact site";
-            return Ok(Some(problem.to_owned()));
+            return Ok(Some(ErrorCode::Backup.problem(problem)));
         }
         let mut findings = Findings::default();
         loop {
@@ -86,8 +87,10 @@ impl ParityMonitor {
             clock.sleep((clock.now() - started) * IDLE_FACTOR).await;
         }
         let Findings { files, example, .. } = findings;
-        Ok(example
-            .map(|path| format!("Files with a single parity shard and no verified backup: {files}, such as {path}")))
+        let describe = |path| {
+            text!("Files with a single parity shard and no verified backup: {}, such as {}", files, Span::path(path))
+        };
+        Ok(example.map(describe).map(|text| ErrorCode::Backup.problem(text)))
     }
 
     /// Stores the result, or deletes the record if no block needs a backup.
@@ -175,7 +178,7 @@ impl Findings {
     fn add_page(mut self, view: &View, groups: &BTreeSet<PgId>) -> Result<Self, PlanError> {
         let is_coded = |location: &BlockLocation| location.pg().is_some_and(|pg| groups.contains(&pg));
         let page = view.files_with_blocks(self.next, |location| Ok(is_coded(location)))?;
-        let mut backups = NewestBackups::read(view)?;
+        let mut backups = NewestBackups::of(view, verified_targets(view)?)?;
         for lin in page.files {
             if optional(view.attributes(lin))?.is_none_or(|attributes| attributes.nlink == 0) {
                 continue;
@@ -200,13 +203,13 @@ impl Findings {
     }
 }
 
-/// The newest backups of the verified targets, each with its set.
-struct NewestBackups(Vec<(Target, Membership)>);
+/// The newest backups of some targets, each with its set.
+pub(crate) struct NewestBackups(Vec<(Target, Membership)>);
 
 impl NewestBackups {
-    fn read(view: &View) -> Result<Self, PlanError> {
+    pub fn of(view: &View, targets: Vec<Target>) -> Result<Self, PlanError> {
         let mut backups = Vec::new();
-        for target in verified_targets(view)? {
+        for target in targets {
             let Some(definition) = &target.base_definition else { continue };
             // If the base snapshot has been released, the current paths are the best evidence.
             let base = target.base_snapshot.map_or_else(|| Ok(view.clone()), |snapshot| view.at(snapshot))?;
@@ -217,7 +220,7 @@ impl NewestBackups {
     }
 
     /// Returns the revision of the newest backup that has all of a file.
-    fn revision_with(&mut self, lin: Lin) -> Result<Option<Revision>, namespace::Failure> {
+    pub fn revision_with(&mut self, lin: Lin) -> Result<Option<Revision>, namespace::Failure> {
         let mut newest = None;
         for (target, set) in &mut self.0 {
             if target.base_unreadable.iter().all(|(unreadable, _)| *unreadable != lin) && !set.links(lin)?.is_empty() {

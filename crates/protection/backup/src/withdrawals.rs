@@ -12,7 +12,8 @@ use namespace::{Failure, View};
 use repo::Repository;
 use runtime::Clock;
 use serde::{Deserialize, Serialize};
-use types::{Action, AuditRecord, Epoch, Fence, Generation, Policy, Principal, Record, Revision, Site, SiteId};
+use types::problem::Span;
+use types::{Action, AuditRecord, Epoch, Fence, Generation, Policy, Principal, Record, Revision, Site, SiteId, text};
 use wire::{AlertCode, v1};
 
 use crate::{BackupContext, Configuration, MaintenanceError, Options};
@@ -214,7 +215,8 @@ fn is_active_at(policy: &Policy, site: SiteId) -> bool {
 /// Returns an alert for each site that lacks a withdrawal. Performs blocking I/O.
 pub fn alerts(view: &View) -> Result<Vec<v1::Alert>, Failure> {
     let alert = |Destination { site, .. }: Destination| {
-        let summary = format!("A change of accounts, exports or share links has not reached site {}.", site.name);
+        let summary =
+            text!("A change of accounts, exports or share links has not reached site {}.", Span::site(&site.name));
         AlertCode::WithdrawalNotSaved.alert(&site.name, summary)
     };
     Ok(destinations(view)?.into_iter().filter(|to| to.is_overdue).map(alert).collect())

@@ -5,7 +5,8 @@ use cluster::ReplicatedState;
 use cluster::leases::Holders;
 use import::{Provenance, RestoredTree};
 use namespace::View;
-use types::{Export, Stored};
+use types::problem::{Remedy, Span};
+use types::{Export, Snapshot, Stored, text};
 use wire::{AlertCode, v1};
 
 use crate::Result;
@@ -30,9 +31,23 @@ pub async fn attach_lists(state: &ReplicatedState, tree: &RestoredTree) -> Resul
 
 /// Returns an alert for each export whose directory has been removed. Performs blocking I/O.
 pub fn missing_export_alerts(view: &View) -> Result<Vec<v1::Alert>> {
-    let alert = |Stored { name, value, .. }: Stored<Export>| {
-        AlertCode::ExportMissing
-            .alert(&name, format!("The directory of export {name}, {}, has been removed.", value.path))
+    let alert = |Stored { name, value, .. }: Stored<Export>| -> Result<v1::Alert> {
+        let summary =
+            text!("The directory of export {}, {}, has been removed.", Span::export(&name), Span::path(&value.path));
+        let restore = restoration(view, &value)?.unwrap_or_else(Remedy::restore_missing_files);
+        Ok(AlertCode::ExportMissing.alert(&name, summary).with_remedies([restore, Remedy::delete_export(&name)]))
     };
-    Ok(import::orphaned_exports(view)?.into_iter().map(alert).collect())
+    import::orphaned_exports(view)?.into_iter().map(alert).collect()
+}
+
+/// Returns the restore of an export's directory from the newest snapshot that has it.
+fn restoration(view: &View, export: &Export) -> Result<Option<Remedy>> {
+    let restore = |snapshot: &Snapshot| {
+        // The search skips snapshots that are being deleted, and those from before the directory's creation.
+        let path = view.at(snapshot.id).ok()?.directory_path(export.root).ok()??;
+        Some(Remedy::restore_directory(&snapshot.name, String::from_utf8_lossy(&path)))
+    };
+    // The snapshots of a journal last only seconds.
+    let is_lasting = |snapshot: &&Snapshot| !snapshot.name.starts_with(Snapshot::JOURNAL_PREFIX);
+    Ok(view.snapshots()?.iter().rev().filter(is_lasting).find_map(restore))
 }

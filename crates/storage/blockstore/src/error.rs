@@ -97,6 +97,13 @@ pub enum BlockStoreError {
         /// The original error message.
         reason: String,
     },
+    /// The volume's directory no longer has its files. Only a restart opens it again.
+    #[error("{reason}")]
+    Unmounted {
+        volume: VolumeId,
+        /// Names the directory.
+        reason: String,
+    },
     /// The volume was closed.
     #[error("volume {volume} is closed")]
     Closed { volume: VolumeId },
@@ -150,7 +157,11 @@ impl BlockStoreError {
             Self::NoIdentity { .. } | Self::BadIdentity { .. } => true,
             Self::IndexClosed { .. } | Self::IndexDamaged { .. } => true,
             Self::VolumeMismatch { found, .. } => matches!(found, FoundVolume::Nothing),
-            Self::Damaged { .. } | Self::Quarantined { .. } | Self::Unreadable { .. } | Self::Unwritable { .. } => true,
+            Self::Damaged { .. }
+            | Self::Quarantined { .. }
+            | Self::Unreadable { .. }
+            | Self::Unwritable { .. }
+            | Self::Unmounted { .. } => true,
             Self::Lock(LockError::Held { .. }) | Self::Thread { .. } | Self::Closed { .. } => false,
             Self::BadBlock { .. } | Self::DigestMismatch { .. } | Self::NoSpace { .. } | Self::Range { .. } => false,
         }
@@ -173,7 +184,7 @@ impl BlockStoreError {
             Self::Damaged { .. } | Self::Quarantined { .. } => ErrorKind::Corrupt,
             Self::BadBlock { source, .. } | Self::Range { source, .. } => source.kind(),
             Self::NoSpace { .. } => ErrorKind::NoSpace,
-            Self::Unreadable { .. } | Self::Unwritable { .. } => ErrorKind::Unavailable,
+            Self::Unreadable { .. } | Self::Unwritable { .. } | Self::Unmounted { .. } => ErrorKind::Unavailable,
             Self::Closed { .. } | Self::IndexClosed { .. } | Self::IndexDamaged { .. } => ErrorKind::Unavailable,
         }
     }

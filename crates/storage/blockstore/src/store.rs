@@ -153,7 +153,7 @@ impl BlockStore {
     }
 
     pub(crate) fn check_not_deleted(&self) -> Result<()> {
-        self.inner.deleted.check(|reason| BlockStoreError::Unwritable { volume: self.volume(), reason })
+        self.inner.deleted.check(|reason| BlockStoreError::Unmounted { volume: self.volume(), reason })
     }
 
     /// Makes the volume writable again after a failure, by running crash recovery online. Does nothing on a healthy
@@ -360,7 +360,7 @@ impl Inner {
     fn usage(&self) -> Result<Usage> {
         if !identity::exists(&self.files, &self.options.dir)? {
             let dir = self.options.dir.display();
-            self.deleted.set(&format!("{dir} was deleted or unmounted; replace it, or restore it and restart"));
+            self.deleted.set(&format!("{dir} was deleted or unmounted"));
         }
         if self.revision.check_superseded() {
             return Err(BlockStoreError::Closed { volume: self.volume });

@@ -1,9 +1,9 @@
 //! Derives alerts from what the nodes report about themselves. Those about replicas are in [`crate::health`].
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use types::{Divergence, NodeId, plural};
+use types::problem::{Remedy, Span, Text};
+use types::{Divergence, NodeId, Timestamp, text};
 use wire::{AlertCode, v1};
 
 use crate::net::node_id;
@@ -22,13 +22,16 @@ pub(crate) fn of_nodes(status: &v1::ClusterStatus, is_current: bool) -> Vec<v1::
     if status.pools.is_empty() {
         let joined = status.nodes.len();
         let expected = status.bootstrap_expect;
-        let summary = format!("The cluster is forming: {joined} of {expected} expected nodes have joined.");
+        let summary = text!("The cluster is forming: {} of {} expected nodes have joined.", joined, expected);
         alerts.push(AlertCode::Forming.alert("", summary));
     }
     for node in &status.nodes {
-        alerts.extend(membership(node));
-        alerts.extend(contents(node));
-        alerts.extend(disks(node));
+        alerts.extend(outage(status, node, is_current));
+        alerts.extend(out_of_service(node));
+        alerts.extend(contents(node, status.nodes.len() == 1));
+        alerts.extend(catching_up(node));
+        alerts.extend(disk_faults(node));
+        alerts.extend(disk_space(node));
         // Without a quorum most tasks fail, which is no problem of their own.
         alerts.extend(failing_tasks(node).filter(|_| is_current));
     }
@@ -44,17 +47,17 @@ pub(crate) fn of_divergence(nodes: &[v1::NodeStatus], suspects: &BTreeMap<NodeId
     let alert = |status: &v1::NodeStatus| {
         let node = name(status);
         if suspects.get(&node_id(status))?.is_outvoted {
-            let summary = format!("The state of node {node} has diverged from the majority.");
+            let summary = text!("The metadata of node {} has diverged from that of the majority.", Span::node(node));
             return Some(AlertCode::NodeDiverged.alert(node, summary));
         }
-        let summary = format!("The state of node {node} differs from that of others, and there is no majority.");
-        let remedy = if nodes.iter().all(|node| node.reachable) {
-            "If metadata is damaged, this ends after its repair. Otherwise choose the node to continue from: see \
-             \"Diverged metadata\" in docs/runbooks.md."
-        } else {
-            "Start the nodes that are down to resolve this."
-        };
-        Some(v1::Alert { remedy: remedy.to_owned(), ..AlertCode::NodeDiverged.alert(node, summary) })
+        let summary =
+            text!("The metadata of node {} differs from that of others, and there is no majority.", Span::node(node));
+        let down = nodes.iter().filter(|node| !node.reachable);
+        let mut remedies = Vec::from_iter(down.map(name).map(Remedy::start_node));
+        if remedies.is_empty() {
+            remedies.push(Remedy::choose_metadata());
+        }
+        Some(AlertCode::NodeDiverged.alert(node, summary).with_remedies(remedies))
     };
     nodes.iter().filter_map(alert).collect()
 }
@@ -63,31 +66,44 @@ fn name(status: &v1::NodeStatus) -> &str {
     status.node.as_ref().map_or("", |node| node.name.as_str())
 }
 
+fn node_list(names: &[&str]) -> Text {
+    Text::join(names.iter().map(Span::node), ", ")
+}
+
 fn quorum(status: &v1::ClusterStatus, is_current: bool) -> Option<v1::Alert> {
     let voters = || status.nodes.iter().filter(|node| node.role() == v1::NodeRole::Voter);
     let offline: Vec<_> = voters().filter(|node| !node.reachable).map(name).collect();
     let rolled_back: Vec<_> = voters().filter(|node| node.rolled_back).map(name).collect();
     let voters = voters().count();
+    let mut remedies = Vec::from_iter(offline.iter().map(Remedy::start_node));
     let summary = if 2 * offline.len() >= voters {
+        remedies.push(Remedy::force_new_cluster());
         let needed = voters / 2 + 1;
-        format!("No quorum: the cluster needs {needed} of {voters} voters, but cannot reach {}.", offline.join(", "))
+        text!(
+            "No quorum: the cluster needs {} of {} voting nodes, but cannot reach {}.",
+            needed,
+            voters,
+            node_list(&offline)
+        )
     } else if !is_current && !rolled_back.is_empty() {
-        let summary = format!(
+        remedies.extend([Remedy::connect_nodes(), Remedy::put_back_data_directory(), Remedy::force_new_cluster()]);
+        text!(
             "No leader: the data directory is an older copy on {}, or a repair has discarded changes there.",
-            rolled_back.join(", ")
-        );
-        let remedy = "Start and connect every voter: such a node votes only for one that has every change. If there is \
-                      still no leader, put back any newer data directories, or stop all nodes and start the one with the \
-                      newest intact metadata with `holdfastd --force-new-cluster`: see docs/runbooks.md.";
-        return Some(v1::Alert { remedy: remedy.to_owned(), ..AlertCode::NoQuorum.alert("", summary) });
+            node_list(&rolled_back)
+        )
     } else if status.leader.is_none() {
-        "No leader: a majority of the voters must be up and connected.".to_owned()
+        text!("No leader: a majority of the voting nodes must be up and connected.")
     } else if !is_current {
-        "This node cannot confirm with a quorum that its state is current.".to_owned()
+        text!("This node cannot confirm with a quorum that its metadata is current.")
     } else {
         return None;
     };
-    Some(AlertCode::NoQuorum.alert("", summary))
+    if let [lone] = status.nodes.as_slice() {
+        remedies = vec![Remedy::read_node_log(name(lone)), Remedy::restart_node(name(lone))];
+    } else if offline.is_empty() {
+        remedies.insert(0, Remedy::connect_nodes());
+    }
+    Some(AlertCode::NoQuorum.alert("", summary).with_remedies(remedies))
 }
 
 /// Returns an alert for a layout that looks redundant but is not. Two nodes have a single voter, and a write needs both replicas.
@@ -103,68 +119,107 @@ fn apparent_redundancy(status: &v1::ClusterStatus) -> Option<v1::Alert> {
     }
 }
 
-fn membership(status: &v1::NodeStatus) -> Vec<v1::Alert> {
+fn outage(cluster: &v1::ClusterStatus, status: &v1::NodeStatus, has_quorum: bool) -> Option<v1::Alert> {
     let node = name(status);
     let is_leaving = matches!(status.mode(), v1::NodeMode::Draining | v1::NodeMode::Removing);
     let is_out = status.health() == v1::NodeHealth::Out;
+    if status.reachable || (status.unused && (!is_out || is_leaving)) {
+        return None;
+    }
+    let duration = if is_out { ", and has been for so long that the cluster works without it" } else { "" };
+    let mut remedies = vec![Remedy::start_node(node)];
+    // A removal needs a quorum, and enough other nodes for the replicas.
+    if has_quorum {
+        let is_needed =
+            !status.unused && cluster.pools.iter().any(|pool| pool.replicas as usize >= cluster.nodes.len());
+        remedies.extend(is_needed.then(|| Remedy::join_replacement(node)));
+        remedies.push(Remedy::remove_node(node));
+    }
+    let summary = text!("Node {} is unreachable{}.", Span::node(node), duration);
+    let mut alert = AlertCode::NodeDown.alert(node, summary).with_remedies(remedies);
+    // Its replicas and its vote have moved, so nothing is degraded; but the alert must not clear.
+    if status.unused {
+        alert.set_severity(v1::Severity::Warning);
+        alert = alert.with_risk("No data depends on the node, but its space is missing.");
+    }
+    Some(alert)
+}
+
+fn out_of_service(status: &v1::NodeStatus) -> Option<v1::Alert> {
+    let node = name(status);
+    let mode = match status.mode() {
+        v1::NodeMode::Unspecified | v1::NodeMode::InService => return None,
+        v1::NodeMode::Maintenance => "in maintenance",
+        v1::NodeMode::Draining => "draining",
+        v1::NodeMode::Removing => "being removed",
+    };
+    let mut alert = AlertCode::NodeNotInService.alert(node, text!("Node {} is {}.", Span::node(node), mode));
+    if status.mode() == v1::NodeMode::Removing {
+        alert = alert.with_remedies([Remedy::wait_for_removal(node)]);
+    }
+    (!status.unused).then_some(alert)
+}
+
+/// Returns the alert about a node whose metadata is damaged. Only a node that has others can get an intact copy.
+pub fn metadata_damage(node: &str, damage: &str, is_alone: bool) -> v1::Alert {
+    let summary = text!("The metadata of node {} is damaged: {}.", Span::node(node), Span::detail(damage));
+    AlertCode::MetadataDamaged.alert(node, summary).preferring((!is_alone).then(Remedy::connect_nodes))
+}
+
+fn contents(status: &v1::NodeStatus, is_alone: bool) -> Vec<v1::Alert> {
+    let node = name(status);
     let mut alerts = Vec::new();
-    if !status.reachable && (!status.unused || (is_out && !is_leaving)) {
-        let duration = if is_out { ", and has been for so long that the cluster works without it" } else { "" };
-        let summary = format!("Node {node} is unreachable{duration}.");
-        let mut alert = AlertCode::NodeDown.alert(node, summary);
-        // Its replicas and its vote have moved, so nothing is degraded; but the alert must not clear.
-        if status.unused {
-            alert.set_severity(v1::Severity::Warning);
+    if !status.metadata_damage.is_empty() {
+        alerts.push(metadata_damage(node, &status.metadata_damage, is_alone));
+    }
+    if !status.missing_secrets.is_empty() {
+        let secrets = Span::value(status.missing_secrets.join(", "));
+        let summary = text!("Node {} is missing secrets: {}.", Span::node(node), secrets);
+        let remedies = (!is_alone).then(Remedy::connect_nodes).into_iter().chain([Remedy::restore_keystore(node)]);
+        alerts.push(AlertCode::SecretsMissing.alert(node, summary).with_remedies(remedies));
+    }
+    if status.damaged_blocks > 0 {
+        let disks = disk_list(status.volumes.iter().filter(|volume| !volume.corrupt_blocks.is_empty()));
+        let place = if disks.is_empty() { disks } else { text!(" on {}", disks) };
+        let summary =
+            text!("Node {} has {}{}.", Span::node(node), Span::count(status.damaged_blocks, "corrupt block"), place);
+        let mut alert = AlertCode::BlocksCorrupt.alert(node, summary);
+        if is_alone {
+            alert = alert
+                .with_risk("No other node has a replica from which to repair that data.")
+                .with_remedies([Remedy::list_damaged_files(), Remedy::check_disks(node)]);
         }
         alerts.push(alert);
     }
-    let mode = match status.mode() {
-        v1::NodeMode::Unspecified | v1::NodeMode::InService => None,
-        v1::NodeMode::Maintenance => Some("in maintenance"),
-        v1::NodeMode::Draining => Some("draining"),
-        v1::NodeMode::Removing => Some("being removed"),
-    };
-    if let Some(mode) = mode.filter(|_| !status.unused) {
-        alerts.push(AlertCode::NodeNotInService.alert(node, format!("Node {node} is {mode}.")));
+    if !status.suspect_volumes.is_empty() {
+        let disks = disk_list(status.volumes.iter().filter(|volume| status.suspect_volumes.contains(&volume.volume)));
+        let summary =
+            text!("Node {} has probably lost replicas, and is checking its disks: {}.", Span::node(node), disks);
+        alerts.push(AlertCode::VolumeUnreconciled.alert(node, summary));
     }
     alerts
 }
 
-fn contents(status: &v1::NodeStatus) -> Vec<v1::Alert> {
-    let node = name(status);
-    let mut alerts = Vec::new();
-    if !status.metadata_damage.is_empty() {
-        let summary = format!("The metadata of node {node} is damaged: {}.", status.metadata_damage);
-        alerts.push(AlertCode::MetadataDamaged.alert(node, summary));
-    }
-    if !status.missing_secrets.is_empty() {
-        let summary = format!("Node {node} is missing secrets: {}.", status.missing_secrets.join(", "));
-        alerts.push(AlertCode::SecretsMissing.alert(node, summary));
-    }
-    if status.damaged_blocks > 0 {
-        let summary = format!("Node {node} has {}.", plural(status.damaged_blocks, "corrupt block"));
-        alerts.push(AlertCode::BlocksCorrupt.alert(node, summary));
-    }
+fn disk_list<'a>(volumes: impl Iterator<Item = &'a v1::VolumeStatus>) -> Text {
+    Text::join(volumes.map(|volume| Span::disk(&volume.dir)), ", ")
+}
+
+fn catching_up(status: &v1::NodeStatus) -> Option<v1::Alert> {
     let mut work = Vec::new();
     if status.missing_replicas > 0 {
-        work.push(format!("is missing {}", plural(status.missing_replicas, "replica")));
+        work.push(text!("is missing {}", Span::count(status.missing_replicas, "replica")));
     }
     if status.backfilling_groups > 0 {
-        work.push("is copying data from other disks".to_owned());
+        work.push(text!("is copying data from other disks"));
     }
-    if !status.suspect_volumes.is_empty() {
-        let suspects = status.volumes.iter().filter(|volume| status.suspect_volumes.contains(&volume.volume));
-        let dirs = suspects.map(|volume| volume.dir.as_str()).collect::<Vec<_>>().join(", ");
-        let summary = format!("Node {node} has probably lost replicas, and is checking its disks: {dirs}.");
-        alerts.push(AlertCode::VolumeUnreconciled.alert(node, summary));
-    } else if !status.unreconciled_volumes.is_empty() {
-        work.push("is checking its disks after a start, before they count as redundancy".to_owned());
+    if status.suspect_volumes.is_empty() && !status.unreconciled_volumes.is_empty() {
+        work.push(text!("is checking its disks after a start, before they count as redundancy"));
     }
-    if !work.is_empty() {
-        let summary = format!("Node {node} {}.", work.join(" and "));
-        alerts.push(AlertCode::NodeCatchingUp.alert(node, summary).since(status.missing_since));
+    if work.is_empty() {
+        return None;
     }
-    alerts
+    let summary = text!("Node {} {}.", Span::node(name(status)), Text::join(work, " and "));
+    Some(AlertCode::NodeCatchingUp.alert(name(status), summary).since(status.missing_since))
 }
 
 /// Returns one alert for all tasks of a node that keep failing, because they often have one cause.
@@ -172,62 +227,88 @@ fn failing_tasks(status: &v1::NodeStatus) -> Option<v1::Alert> {
     let node = name(status);
     let failing: Vec<_> = status.tasks.iter().filter(|task| task.failing_seconds >= TASK_FAILING_SECONDS).collect();
     let v1::TaskStatus { name: longest, last_error, .. } = failing.iter().max_by_key(|task| task.failing_seconds)?;
-    let names = failing.iter().map(|task| task.name.as_str()).collect::<Vec<_>>().join(", ");
-    let summary =
-        format!("Background tasks keep failing on node {node}: {names}. The last error of {longest} is: {last_error}.");
+    let summary = text!(
+        "Background tasks keep failing on node {}: {}. The last error of {} is: {}.",
+        Span::node(node),
+        Text::join(failing.iter().map(|task| Span::value(&task.name)), ", "),
+        Span::value(longest),
+        Span::detail(last_error),
+    );
     Some(AlertCode::TaskFailing.alert(node, summary))
 }
 
-fn disks(status: &v1::NodeStatus) -> Vec<v1::Alert> {
+fn disk_faults(status: &v1::NodeStatus) -> Vec<v1::Alert> {
+    let node = name(status);
+    let mut alerts = Vec::from_iter(status.failed_volumes.iter().map(|failed| failed_disk(status, failed)));
+    for v1::VolumeStatus { dir, disk_class, .. } in
+        status.volumes.iter().filter(|volume| volume.slow && status.reachable)
+    {
+        let summary = text!("{} is much slower than the others of its class.", disk_name(status, dir));
+        let mut remedies = vec![Remedy::check_disk(node, dir), Remedy::replace_disk(node, dir)];
+        remedies.extend((disk_class.as_deref() != Some("hdd")).then(|| Remedy::mark_hard_disk(node, dir)));
+        alerts.push(AlertCode::DiskSlow.alert(&format!("{node}:{dir}"), summary).with_remedies(remedies));
+    }
+    alerts
+}
+
+fn failed_disk(status: &v1::NodeStatus, failed: &v1::FailedVolume) -> v1::Alert {
+    let v1::FailedVolume { volume, dir, reason, transient } = failed;
+    let node = name(status);
+    let subject = format!("{node}:{dir}");
+    // A new disk has taken its directory, so only its UUID is left to name it in a command.
+    if dir.is_empty() {
+        let summary = text!("A former disk of node {} is gone, and a new one has its directory.", Span::node(node));
+        let remedies = [Remedy::check_disks(node), Remedy::remove_former_disk(node, volume)];
+        return AlertCode::DiskFailed.alert(&subject, summary).with_remedies(remedies);
+    }
+    let (code, problem, remedy) = if *transient {
+        (AlertCode::DiskStalled, "does not respond", Remedy::check_disk(node, dir))
+    } else {
+        (AlertCode::DiskFailed, "has failed, or is not mounted", Remedy::remount_disk(node, dir))
+    };
+    let reason = Span::detail(reason.replace(volume.as_str(), dir));
+    let summary = text!("{} {}. The node reports: {}.", disk_name(status, dir), problem, reason);
+    code.alert(&subject, summary).with_remedies([remedy, Remedy::replace_disk(node, dir)])
+}
+
+fn disk_space(status: &v1::NodeStatus) -> Vec<v1::Alert> {
     let node = name(status);
     let mut alerts = Vec::new();
-    for failed in &status.failed_volumes {
-        let code = if failed.transient { AlertCode::DiskStalled } else { AlertCode::DiskFailed };
-        let problem = if failed.transient { "does not respond" } else { "has failed, or is not mounted" };
-        let summary = format!("{} {problem}.", disk_name(status, &failed.dir));
-        let alert = code.alert(&format!("{node}:{}", failed.dir), summary);
-        let reason = failed.reason.replace(&format!("volume {}", failed.volume), "its volume");
-        alerts.push(v1::Alert { remedy: format!("{} The node reports: {reason}.", alert.remedy), ..alert });
-    }
-    for v1::VolumeStatus { dir, .. } in status.volumes.iter().filter(|volume| volume.slow && status.reachable) {
-        let summary = format!("{} is much slower than the others of its class.", disk_name(status, dir));
-        alerts.push(AlertCode::DiskSlow.alert(&format!("{node}:{dir}"), summary));
-    }
     // A full disk is also nearly full, so that the warning does not clear when things get worse.
     for volume in status.volumes.iter().filter(|volume| volume.capacity_bytes > 0 && !volume.retiring) {
         let subject = format!("{node}:{}", volume.dir);
-        let what = format!("Disk {} of node {node}", volume.dir);
+        let what = || text!("Disk {} of node {}", Span::disk(&volume.dir), Span::node(node));
         if volume.free_bytes < VOLUME_FREE_MIN {
-            alerts.push(AlertCode::VolumeFull.alert(&subject, format!("{what} is full.")));
+            alerts.push(AlertCode::VolumeFull.alert(&subject, text!("{} is full.", what())));
         }
-        let summary = nearly_full(&what, volume.capacity_bytes, volume.free_bytes);
+        let summary = nearly_full(what(), volume.capacity_bytes, volume.free_bytes);
         alerts.extend(summary.map(|summary| AlertCode::VolumeNearlyFull.alert(&subject, summary)));
         if volume.scrub_overdue && volume.block_bytes > 0 {
-            let summary = format!("{what} is overdue for a scrub, which checks all its data.");
+            let summary = text!("{} is overdue for a scrub, which checks all its data.", what());
             alerts.push(AlertCode::ScrubOverdue.alert(&subject, summary));
         }
     }
     if let Some(space) = status.data_dir {
-        let what = format!("The disk of the data directory of node {node}");
+        let what = || text!("The disk of the data directory of node {}", Span::node(node));
         if space.full {
-            alerts.push(AlertCode::DataDirFull.alert(node, format!("{what} is full.")));
+            alerts.push(AlertCode::DataDirFull.alert(node, text!("{} is full.", what())));
         }
-        let summary = nearly_full(&what, space.capacity_bytes, space.free_bytes);
+        let summary = nearly_full(what(), space.capacity_bytes, space.free_bytes);
         alerts.extend(summary.map(|summary| AlertCode::DataDirNearlyFull.alert(node, summary)));
     }
     alerts
 }
 
 /// Names a disk so that it can be found in the server, such as `Disk /srv/b of node n1 (serial number Z1Z2)`.
-fn disk_name(status: &v1::NodeStatus, dir: &str) -> String {
+fn disk_name(status: &v1::NodeStatus, dir: &str) -> Text {
     let known = status.volumes.iter().find(|volume| volume.dir == dir && !volume.serial_number.is_empty());
-    let serial = known.map(|volume| format!(" (serial number {})", volume.serial_number)).unwrap_or_default();
-    format!("Disk {dir} of node {}{serial}", name(status))
+    let serial = known.map(|volume| text!(" (serial number {})", Span::value(&volume.serial_number)));
+    text!("Disk {} of node {}{}", Span::disk(dir), Span::node(name(status)), serial.unwrap_or_default())
 }
 
-fn nearly_full(what: &str, capacity_bytes: u64, free_bytes: u64) -> Option<String> {
+fn nearly_full(what: Text, capacity_bytes: u64, free_bytes: u64) -> Option<Text> {
     let percent = 100 - used_percent(capacity_bytes, free_bytes);
-    is_nearly_full(capacity_bytes, free_bytes).then(|| format!("{what} has only {percent}% of its space available."))
+    is_nearly_full(capacity_bytes, free_bytes).then(|| text!("{} has only {}% of its space available.", what, percent))
 }
 
 /// Returns whether a disk deserves a warning. One of unknown capacity does not.
@@ -243,9 +324,14 @@ fn clocks(status: &v1::ClusterStatus) -> Vec<v1::Alert> {
     let state_time = status.state_time.unwrap_or_default().seconds;
     let mut alerts = Vec::new();
     if let Some(shown) = status.time_jump.and_then(|jump| jump.shown) {
-        let ahead = Duration::from_secs(shown.seconds.abs_diff(state_time));
-        let summary = format!("The leader's clock is {ahead:?} ahead of cluster time.");
-        alerts.push(AlertCode::ClockJumped.alert("", summary));
+        let ahead = time_span(shown.seconds.abs_diff(state_time));
+        let summary = text!(
+            "The leader's clock has jumped to {}, which is {} ahead of the cluster's time.",
+            instant(shown.seconds),
+            ahead
+        );
+        let remedies = [Remedy::synchronize_clocks(), Remedy::accept_time(instant(shown.seconds).text)];
+        alerts.push(AlertCode::ClockJumped.alert("", summary).with_remedies(remedies));
     }
     let reading = |node: &v1::NodeStatus| Some(node.clock.as_ref()?.now?.seconds);
     let mut readings: Vec<_> = status.nodes.iter().filter_map(reading).collect();
@@ -253,16 +339,30 @@ fn clocks(status: &v1::ClusterStatus) -> Vec<v1::Alert> {
     let Some(&median) = readings.get(readings.len() / 2) else { return alerts };
     for (node, now) in status.nodes.iter().filter_map(|node| Some((name(node), reading(node)?))) {
         if now.abs_diff(median) > SKEW_MAX_SECONDS {
+            let difference = time_span(now.abs_diff(median));
             let summary =
-                format!("The clock of node {node} differs from that of the others by {} s.", now.abs_diff(median));
+                text!("The clock of node {} differs from that of the others by {}.", Span::node(node), difference);
             alerts.push(AlertCode::ClockSkewed.alert(node, summary));
         }
     }
     if median < state_time && median.abs_diff(state_time) > SKEW_MAX_SECONDS {
-        let summary = format!("Cluster time is {} s ahead of the nodes' clocks.", median.abs_diff(state_time));
-        alerts.push(AlertCode::ClusterTimeAhead.alert("", summary));
+        let summary =
+            text!("The cluster's time is {} ahead of the nodes' clocks.", time_span(median.abs_diff(state_time)));
+        let remedies = [Remedy::synchronize_clocks(), Remedy::rewind_time(instant(median).text)];
+        alerts.push(AlertCode::ClusterTimeAhead.alert("", summary).with_remedies(remedies));
     }
     alerts
+}
+
+fn instant(seconds: i64) -> Span {
+    Span::time(Timestamp { seconds, nanoseconds: 0 })
+}
+
+/// Words a difference between clocks in the largest unit of which it has at least two.
+fn time_span(seconds: u64) -> Span {
+    let units = [(86_400_u64, "day"), (3600, "hour"), (60, "minute")];
+    let (length, unit) = units.into_iter().find(|(length, _)| seconds >= 2 * length).unwrap_or((1, "second"));
+    Span::count((seconds + length / 2) / length, unit)
 }
 
 /// Describes an unfinished upgrade.
@@ -271,12 +371,11 @@ fn releases(nodes: &[v1::NodeStatus]) -> Option<v1::Alert> {
     for status in nodes.iter().filter(|status| status.reachable) {
         releases.entry((status.format_level, &status.version)).or_default().push(name(status));
     }
-    let described: Vec<_> = releases
-        .iter()
-        .map(|((level, version), names)| format!("{version} (format level {level}) on {}", names.join(", ")))
-        .collect();
-    let summary = format!("Nodes run different releases: {}.", described.join("; "));
-    (described.len() > 1).then(|| AlertCode::MixedReleases.alert("", summary))
+    let described = releases.iter().map(|((level, version), names)| {
+        text!("{} (format level {}) on {}", Span::value(version), *level, node_list(names))
+    });
+    let summary = text!("Nodes run different releases: {}.", Text::join(described, "; "));
+    (releases.len() > 1).then(|| AlertCode::MixedReleases.alert("", summary))
 }
 
 #[cfg(test)]
@@ -286,16 +385,42 @@ mod tests {
     const NOW: i64 = 1_000_000;
 
     fn at(seconds: i64) -> Option<v1::Timestamp> {
-        Some(types::Timestamp { seconds, nanoseconds: 0 }.into())
+        Some(Timestamp { seconds, nanoseconds: 0 }.into())
     }
 
     #[test]
     fn divergence_asks_to_start_nodes_only_if_some_are_down() {
         let mut nodes = healthy().nodes;
         let suspects = BTreeMap::from([(NodeId(0), Divergence { is_outvoted: false, passes: 0 })]);
-        assert!(of_divergence(&nodes, &suspects)[0].remedy.contains("Diverged metadata"));
+        assert_eq!(of_divergence(&nodes, &suspects)[0].typed_remedies(), [Remedy::choose_metadata()]);
         nodes[2].reachable = false;
-        assert!(of_divergence(&nodes, &suspects)[0].remedy.contains("Start the nodes"));
+        assert_eq!(of_divergence(&nodes, &suspects)[0].typed_remedies(), [Remedy::start_node("c")]);
+    }
+
+    #[test]
+    fn removal_is_advised_only_when_it_can_succeed() {
+        let mut status = healthy();
+        status.nodes[0].reachable = false;
+        let remedies = |status: &v1::ClusterStatus, has_quorum| {
+            outage(status, &status.nodes[0], has_quorum).unwrap().typed_remedies()
+        };
+        assert_eq!(remedies(&status, false), [Remedy::start_node("a")]);
+        assert_eq!(remedies(&status, true), [Remedy::start_node("a"), Remedy::remove_node("a")]);
+        status.pools[0].replicas = 3;
+        assert_eq!(remedies(&status, true)[1..], [Remedy::join_replacement("a"), Remedy::remove_node("a")]);
+    }
+
+    #[test]
+    fn lone_node_is_not_told_to_rely_on_others() {
+        let mut status = healthy();
+        status.nodes.truncate(1);
+        status.nodes[0].metadata_damage = "bad checksum".to_owned();
+        status.nodes[0].missing_secrets = vec!["authority".to_owned()];
+        status.nodes[0].damaged_blocks = 1;
+        let alerts = of_nodes(&status, false);
+        assert_eq!(alerts.len(), 4, "{alerts:?}");
+        let of_several = [Remedy::connect_nodes(), Remedy::force_new_cluster(), Remedy::wait_for_repair()];
+        assert!(!alerts.iter().flat_map(v1::Alert::typed_remedies).any(|it| of_several.contains(&it)), "{alerts:?}");
     }
 
     fn healthy() -> v1::ClusterStatus {
@@ -359,7 +484,9 @@ mod tests {
         let clock = Some(v1::ClockReport { now: at(NOW + 61), ..Default::default() });
         assert_eq!(after(|node| node.clock = clock), ["clock_skewed a"]);
         let status = v1::ClusterStatus { state_time: at(NOW + 3600), ..healthy() };
-        assert_eq!(of_nodes(&status, true)[0].summary, "Cluster time is 3600 s ahead of the nodes' clocks.");
+        let alert = of_nodes(&status, true).remove(0);
+        assert_eq!(alert.summary, "The cluster's time is 60 minutes ahead of the nodes' clocks.");
+        assert_eq!(alert.remedies[1].command, "holdfast cluster accept-time 1970-01-12T13:46:40Z --rewind");
     }
 
     #[test]

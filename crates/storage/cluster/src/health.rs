@@ -13,13 +13,14 @@ use auth::Identity;
 use control::Task;
 use namespace::View;
 use parking_lot::Mutex;
-use placement::{Plan, Redundancy, Topology};
+use placement::{Plan, Redundancy, Shortfall, Topology};
 use runtime::Clock;
 use runtime::metrics::{Gauge, Metrics};
 use tokio::time::Instant;
-use types::{PoolId, plural};
-use wire::AlertCode;
+use types::problem::{Remedy, Span};
+use types::{PoolId, text};
 use wire::v1::{self, ClusterHealth, Severity};
+use wire::{AlertCode, ErrorCode};
 
 use crate::balance::{read_topology, with_space};
 use crate::net::Survey;
@@ -76,9 +77,7 @@ fn unreadable_groups(view: &View, topology: &Topology) -> Result<u32> {
 /// Returns the alert about the blocks that no repair can bring back.
 fn lost_blocks(view: &View, topology: &Topology) -> Result<Option<v1::Alert>> {
     let lost = losses_in(view, topology)?.count(|_| true, REPAIRS_CHECKED_MAX)?;
-    let bound = if lost.has_more { "at least " } else { "" };
-    let summary = format!("The cluster has lost {bound}{}.", plural(lost.blocks, "block"));
-    Ok((lost.blocks > 0).then(|| AlertCode::BlocksLost.alert("", summary)))
+    Ok((lost.blocks > 0).then(|| AlertCode::BlocksLost.alert("", "Some data has no intact replica left.")))
 }
 
 /// Returns the reasons why blocks cannot be read or written.
@@ -90,15 +89,17 @@ fn data_failures(topology: &Topology, redundancy: Redundancy, strict_pools: &BTr
     for pool in topology.pools.iter().filter(|pool| pool.shards.is_none() && topology.groups_of(pool).next().is_some())
     {
         let is_writable = |group| topology.is_writable(pool, group);
-        let reason = if topology.redundancy(std::slice::from_ref(pool)).writable_groups == 0 {
-            "too few of its disks work"
+        let problem = if topology.redundancy(std::slice::from_ref(pool)).writable_groups == 0 {
+            ErrorCode::NoPlacement.problem("too few of its disks work")
         } else if strict_pools.contains(&pool.id) && !topology.groups_of(pool).any(is_writable) {
-            "its placement rule excludes too many of its replicas"
+            let reason = "its placement rule excludes too many of its replicas";
+            ErrorCode::RuleNotMet.problem(reason).remedy(Remedy::add_matching_nodes())
         } else {
             continue;
         };
         let name = pool.name();
-        alerts.push(AlertCode::PoolUnwritable.alert(&name, format!("Pool {name} accepts no writes: {reason}.")));
+        let summary = text!("Pool {} accepts no writes: {}.", Span::pool(&name), problem.text.clone());
+        alerts.push(AlertCode::PoolUnwritable.alert(&name, summary).reporting(&[problem]));
     }
     alerts
 }
@@ -119,14 +120,23 @@ fn redundancy_problems(
     if found.degraded_groups > 0 || found.under_replicated_bytes > grace_bytes {
         alerts.push(AlertCode::UnderReplicated.alert("", "Some data has too few replicas."));
     }
-    for pool in &topology.pools {
-        let alert = |shortfall| AlertCode::TooFewNodes.alert(&pool.name(), format!("Too few nodes: {shortfall}."));
-        alerts.extend(topology.shortfall(pool).map(alert));
-    }
+    alerts.extend(topology.pools.iter().filter_map(|pool| topology.shortfall(pool)).map(too_few_nodes));
     if plan.without_space > 0 {
         alerts.push(AlertCode::NoSpaceForReplicas.alert("", "No suitable disk has space for the missing replicas."));
     }
     alerts
+}
+
+fn too_few_nodes(shortfall: Shortfall) -> v1::Alert {
+    let Shortfall { pool, nodes } = &shortfall;
+    let join = if pool.constraint.allows_all() { Remedy::join_node() } else { Remedy::add_matching_nodes() };
+    let lower = if pool.shards.is_some() {
+        Some(Remedy::stop_erasure_coding(pool.owner().name()))
+    } else {
+        (*nodes > 0).then(|| Remedy::set_replicas(pool.name(), nodes))
+    };
+    let summary = text!("Too few nodes: {}.", Span::value(&shortfall));
+    AlertCode::TooFewNodes.alert(&pool.name(), summary).with_remedies(std::iter::once(join).chain(lower))
 }
 
 fn progress(nodes: &[v1::NodeStatus], redundancy: Redundancy, plan: &Plan) -> v1::RecoveryProgress {

@@ -55,6 +55,7 @@ mod survival;
 pub mod time;
 
 pub use action_rate::ActionRate;
+pub use alerts::metadata_damage;
 pub use error::ClusterError;
 pub(crate) use error::Result;
 pub use state::ReplicatedState;

@@ -2,7 +2,8 @@
 
 use namespace::View;
 use placement::Topology;
-use types::{ParityBackup, Pool, PoolId};
+use types::problem::{Problem, Remedy, Span};
+use types::{ParityBackup, Pool, PoolId, text};
 use wire::v1::survival::Backup;
 use wire::{AlertCode, v1};
 
@@ -35,9 +36,17 @@ pub fn assess(status: &mut v1::ClusterStatus, view: &View, topology: &Topology, 
         scrub_time: oldest_scrub(&status.nodes),
     });
     let problem = checked.and_then(|checked| checked.problem).filter(|_| backup == Backup::Missing);
-    status.alerts.extend(problem.map(|problem| AlertCode::ParityWithoutBackup.alert("", format!("{problem}."))));
+    status.alerts.extend(problem.map(|problem| parity_alert(view, topology, problem)).transpose()?);
     status.alerts.extend(layout_alerts(topology, view.last_node_id().0 > 1));
     Ok(())
+}
+
+fn parity_alert(view: &View, topology: &Topology, problem: Problem) -> Result<v1::Alert> {
+    let verifications = view.sites()?.into_iter().map(|site| Remedy::verify_site_data(site.name));
+    let coded = topology.pools.iter().filter(|pool| pool.needs_backup(&topology.pools));
+    let conversions = coded.map(|pool| Remedy::stop_erasure_coding(pool.owner().name()));
+    let remedies = std::iter::once(Remedy::extend_policy()).chain(verifications).chain(conversions);
+    Ok(AlertCode::ParityWithoutBackup.alert("", text!("{}.", problem.text)).with_remedies(remedies))
 }
 
 fn has_blocks(topology: &Topology, pool: &Pool) -> bool {
@@ -71,10 +80,11 @@ fn layout_alerts(topology: &Topology, had_more_nodes: bool) -> Vec<v1::Alert> {
         // The other pools follow the default one, and with a second node it grows by itself.
         let is_alone = pool.id == PoolId::DEFAULT && topology.eligible_nodes(&pool.constraint) <= 1;
         if had_more_nodes && is_alone && pool.replicas == 1 && !is_chosen {
-            let summary = format!("Pool {name} has only one replica, because the other nodes are gone.");
+            let summary = text!("Pool {} has only one replica, because the other nodes are gone.", Span::pool(&name));
             alerts.push(AlertCode::NoRedundancy.alert(&name, summary));
         }
-        let alert = |risk| AlertCode::LocationEssential.alert(&name, format!("Too few locations: {risk}."));
+        let alert =
+            |risk| AlertCode::LocationEssential.alert(&name, text!("Too few locations: {}.", Span::value(risk)));
         alerts.extend(topology.location_risk(pool).map(alert));
     }
     alerts

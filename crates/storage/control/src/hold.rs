@@ -8,7 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use namespace::{StoreError, View};
 use serde::{Deserialize, Serialize};
-use types::{Action, BlockId, Condition, ErrorKind, Principal, Record, RecordUpdate, Revision, Stored, Timestamp};
+use types::problem::{Remedy, Span};
+use types::{
+    Action, BlockId, Condition, ErrorKind, Principal, Record, RecordUpdate, Revision, Stored, Timestamp, text,
+};
 use wire::{AlertCode, ErrorCode, Failure, v1};
 
 use crate::{By, State, StateError};
@@ -61,22 +64,13 @@ impl Cause {
     }
 
     /// Says how to get at the data that the hold keeps.
-    const fn rescue(self) -> &'static str {
+    fn rescue(self) -> Vec<Remedy> {
         match self {
-            Self::MetadataReverted => {
-                "Stop the node and put its newest data directory back, which discards the changes made since this alert."
-            }
-            Self::UnknownBlocks => "To read their files, start a copy of the volumes with that other data directory.",
-            Self::MetadataRepaired => "Restore the lost files, or recover the cluster on these volumes.",
-            Self::ClusterForced => "Join the other survivors with their disks, and restore the files that are missing.",
-            Self::VolumesReused => {
-                "To read their files, start a copy of those volumes with the lost cluster's data directory."
-            }
-            Self::MetadataDiverged => {
-                "To go back to that node's files, and lose the changes made without it, stop all nodes and start it with \
-                 `holdfastd --force-new-cluster`. To keep the cluster's files, move that node's data directory aside and join \
-                 it again."
-            }
+            Self::MetadataReverted => vec![Remedy::put_back_data_directory()],
+            Self::UnknownBlocks | Self::VolumesReused => vec![Remedy::read_held_data()],
+            Self::MetadataRepaired => vec![Remedy::restore_missing_files()],
+            Self::ClusterForced => vec![Remedy::rejoin_nodes(), Remedy::restore_missing_files()],
+            Self::MetadataDiverged => vec![Remedy::rejoin_diverged_node(), Remedy::continue_from_diverged_node()],
         }
     }
 }
@@ -164,21 +158,17 @@ impl Hold {
     pub fn alert(&self) -> v1::Alert {
         let id = self.cause.id();
         let places = Vec::from_iter(self.places.iter().map(String::as_str)).join(", ");
-        let summary = format!("{} {places}.", self.cause.summary());
+        let summary = text!("{} {}.", self.cause.summary(), Span::value(places));
         let alert = match self.cause {
             Cause::MetadataReverted => AlertCode::MetadataReverted.alert("", summary),
-            Cause::VolumesReused => {
-                v1::Alert { risk: "They take up space.".to_owned(), ..AlertCode::BlocksHeld.alert(id, summary) }
-            }
+            Cause::VolumesReused => AlertCode::BlocksHeld.alert(id, summary).with_risk("They take up space."),
             Cause::MetadataDiverged => {
-                let v1::Alert { risk, remedy, .. } = AlertCode::BlocksHeld.alert(id, summary.clone());
-                let risk = format!("That node does not run. {risk}");
-                v1::Alert { risk, remedy, ..AlertCode::NodeDiverged.alert(id, summary) }
+                let risk = text!("That node does not run. {}", AlertCode::BlocksHeld.alert(id, "").risk_text());
+                AlertCode::NodeDiverged.alert(id, summary).with_risk(risk)
             }
             _ => AlertCode::BlocksHeld.alert(id, summary),
         };
-        let remedy = format!("{} {}", self.cause.rescue(), alert.remedy);
-        v1::Alert { remedy, ..alert }
+        alert.with_remedies(self.cause.rescue().into_iter().chain([Remedy::release_hold(id)]))
     }
 }
 

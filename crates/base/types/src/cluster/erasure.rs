@@ -99,7 +99,7 @@ impl Record for ErasureCheck {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ParityBackup {
     /// Describes the data that lacks a backup; `None` if there is none.
-    pub problem: Option<String>,
+    pub problem: Option<crate::problem::Problem>,
 }
 
 impl ParityBackup {

@@ -57,6 +57,13 @@ actions! {
     ReadNodeLog = read_node_log(node: Node), "Look for the cause in the log of {node}.", Means::Manual;
     JoinNode = join_node(), "Create a join token, and join another node to the cluster with it.",
         Means::Command("holdfast cluster token"), guide: "nodes.md";
+    JoinReplacement = join_replacement(node: Node),
+        "If {node} is lost for good, first create a join token, and join a new node that can take its data.",
+        Means::Command("holdfast cluster token"), guide: "nodes.md";
+    RestoreKeystore = restore_keystore(node: Node),
+        "Put the missing files back into the keystore of {node}, or set up again what needs them.", Means::Manual;
+    WaitForRemoval = wait_for_removal(node: Node), "Wait until the data of {node} has moved to the other nodes.",
+        Means::Manual;
     ResumeNode = resume_node(node: Node), "When your work on {node} is done, return it to service.",
         Means::Command("holdfast node resume {node}");
     RemoveNodeAcceptingLoss = remove_node_accepting_loss(node: Node),
@@ -144,6 +151,11 @@ actions! {
          come back only from a backup.",
         Means::Command("holdfast disk replace {node} {disk} NEW --accept-loss"),
         destructive: true, guide: "runbooks.md#lost-blocks";
+    RemoveFormerDisk = remove_former_disk(node: Node, volume: Value), "Remove the former disk from {node}.",
+        Means::Command("holdfast disk remove {node} {volume}");
+    RemoveFormerDiskAcceptingLoss = remove_former_disk_accepting_loss(node: Node, volume: Value),
+        "Remove the former disk from {node}. The data that only it had can then come back only from a backup.",
+        Means::Command("holdfast disk remove {node} {volume} --accept-loss"), destructive: true;
     AddDisk = add_disk(), "Mount another disk on a node, and add it there.", Means::Command("holdfast disk add DIR");
     AddDiskOfClass = add_disk_of_class(class: Value),
         "Mount a disk of the class {class} on a node, and add it there. Adding a disk again corrects its class.",
@@ -198,6 +210,20 @@ actions! {
         Means::Command("holdfast snapshot schedule show {schedule}");
     StopWriter = stop_writer(), "Disconnect the computer that encrypts the files, or block its user.",
         Means::Manual, guide: "runbooks.md#ransomware";
+    BlockSuspect = block_suspect(user: User), "Block the user {user}.", Means::Command("holdfast user block {user}");
+    BlockSuspectHost = block_suspect_host(export: Export, address: Address),
+        "Block the computer {address} from the export {export}.",
+        Means::Command("holdfast export update {export} --block {address}");
+    PreviewRollBackUser = preview_roll_back_user(snapshot: Snapshot, path: Path, user: User),
+        "List what {user} has changed in {path} since the snapshot {snapshot}.",
+        Means::Command("holdfast snapshot rollback {snapshot} {path} --changed-by {user} --dry-run");
+    PreviewRollBackHost = preview_roll_back_host(snapshot: Snapshot, path: Path, address: Address),
+        "List what the computer {address} has changed in {path} since the snapshot {snapshot}.",
+        Means::Command("holdfast snapshot rollback {snapshot} {path} --changed-from {address} --dry-run");
+    RollBackHost = roll_back_host(snapshot: Snapshot, path: Path, address: Address),
+        "Undo what the computer {address} has changed in {path} since the snapshot {snapshot}.",
+        Means::Command("holdfast snapshot rollback {snapshot} {path} --changed-from {address}"),
+        destructive: true, guide: "runbooks.md#ransomware";
     RollBack = roll_back(snapshot: Snapshot, path: Path),
         "Roll {path} back to the snapshot {snapshot}. That undoes the later changes of all users there.",
         Means::Command("holdfast snapshot rollback {snapshot} {path}"),
@@ -210,7 +236,7 @@ actions! {
         "Merge the conflict copies, and repeat the changes that were skipped; the mount's log lists all paths. End \
          any program that has lost a lock. If files were rescued, mount again and copy them back.",
         Means::Manual, guide: "semantics.md";
-    DismissAlert = dismiss_alert(code: Value), "Once you have dealt with it, dismiss this alert.",
+    DismissAlert = dismiss_alert(code: Value), "Once the files are in order again, dismiss this alert.",
         Means::Command("holdfast status --dismiss {code}");
 
     // Sites and backups
@@ -237,6 +263,9 @@ actions! {
         Means::Command("holdfast repo verify {site}");
     VerifySiteData = verify_site_data(site: Site), "Read and verify all data at the site {site}.",
         Means::Command("holdfast repo verify {site} --read-data 100%");
+    RepeatSiteMove = repeat_site_move(site: Site),
+        "Repeat the move of the site {site}, so that its former place points to the new one.",
+        Means::Manual, guide: "sites.md";
     EnlargeSite = enlarge_site(site: Site), "Give the site {site} more space, or have its policies keep fewer backups.",
         Means::Manual, guide: "runbooks.md#a-full-site";
     PruneSite = prune_site(site: Site), "Free the space of the expired backups at the site {site}.",
@@ -310,6 +339,11 @@ actions! {
         Means::Command("holdfast snapshot restore {snapshot} {path}");
     DeleteExport = delete_export(export: Export), "If {export} is no longer needed, stop sharing it.",
         Means::Command("holdfast export delete {export}");
+    MoveShareToNode = move_share_to_node(export: Export, address: Address),
+        "Or serve the share {export} on a node's own addresses instead.",
+        Means::Command("holdfast export update {export} --smb --address {address}");
+    MoveSharesToAddress = move_shares_to_address(), "Or move the shares to a floating address.",
+        Means::Command("holdfast address update ADDRESS --take-shares");
     ShowExport = show_export(export: Export),
         "Look at the state of the share {export}, and at the log of the node that serves it.",
         Means::Command("holdfast export show {export}"), guide: "smb.md";

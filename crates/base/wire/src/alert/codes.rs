@@ -97,7 +97,7 @@ alert_codes! {
         "Saving files fails.",
         |_| [add_disk()];
     BlocksLost = "blocks_lost", Critical, Value,
-        "Parts of some files or snapshots cannot be read, and exist at most in backups.",
+        "That part of the files or snapshots can come back only from a backup.",
         |_| [list_damaged_files(), accept_loss()];
     RansomwareSuspected = "ransomware_suspected", Critical, Export,
         "The files may be unusable, and newer snapshots and backups contain them in that state.",
@@ -185,7 +185,7 @@ alert_codes! {
     CheckFailed = "check_failed", Error, Value,
         "Problems in that area are not reported.",
         |_| [check_metadata()];
-    TieringFailing = "tiering_failing", Error, Detail,
+    TieringFailing = "tiering_failing", Error, Value,
         "Local space is not freed, or tiered files cannot be read.",
         |_| [list_jobs()];
     VolumeUnreconciled = "volume_unreconciled", Error, Node,

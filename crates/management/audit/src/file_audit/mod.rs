@@ -13,7 +13,8 @@ use cluster::accounts::read_directory;
 use namespace::View;
 use service::{Provider, is_from_node, principal};
 use tonic::{Request, Response};
-use types::{FileAuditOperation, Operation, Revision, Timestamp, path_components};
+use types::problem::{Remedy, Span};
+use types::{FileAuditOperation, Operation, Revision, Timestamp, path_components, text};
 use wire::v1::file_audit_server::FileAudit;
 use wire::{AlertCode, Failure, RpcResult, invalid_setting, v1};
 
@@ -127,16 +128,18 @@ pub fn retention_alert(view: &View, now: Timestamp) -> Result<Option<v1::Alert>>
     let status = view.file_audit()?;
     let is_full = status.is_pruned && status.bytes_max > 0;
     let since = status.complete_since.filter(|since| is_full && now.seconds_after(*since) < RETENTION_MIN_SECONDS);
-    let Some(since) = since.map(policy::schedule::utc) else { return Ok(None) };
+    let Some(since) = since.map(Span::time) else { return Ok(None) };
     let loss = match view.file_audit_gaps(Revision::default())?.into_iter().next().and_then(|gap| gap.actor) {
         Some(actor) => {
             let user = actor.describe(&*read_directory(view)?);
-            format!("has dropped changes up to {since} by {user}, who had the largest share of it")
+            text!("has dropped changes up to {} by {}, who had the largest share of it", since, Span::detail(user))
         }
-        None => format!("has only the changes since {since}"),
+        None => text!("has only the changes since {}", since),
     };
-    let summary = format!("The file audit of {} MiB is full, and {loss}.", status.bytes_max >> 20);
-    Ok(Some(AlertCode::FileAuditShort.alert("", summary)))
+    let mebibytes = status.bytes_max >> 20;
+    let summary = text!("The file audit of {} MiB is full, and {}.", mebibytes, loss);
+    let remedy = Remedy::enlarge_file_audit(format_args!("{}MiB", mebibytes.saturating_mul(4)));
+    Ok(Some(AlertCode::FileAuditShort.alert("", summary).with_remedies([remedy])))
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ const BACKED_UP_WITH_WARNINGS: &str = "Backed up, with warnings";
 const CHECK_ICON: &str = "M12 2.5l8 3v6q0 7-8 10-8-3-8-10v-6zM8.5 12l2.5 2.5 4.5-5";
 const WARNING_ICON: &str = "M12 3l10 17H2zM12 10v4M12 17h.1";
 
-/// The answers of the status methods. Schedules, sites and space are empty unless the cluster is ready, because without a
+/// The answers of the status methods. Schedules, sites and space are empty unless the cluster has a quorum, because without a
 /// leader the requests would only time out.
 #[derive(Default)]
 struct SystemStatus {
@@ -52,10 +52,15 @@ pub async fn overview(page: Page) -> PageResult {
     Ok(page.render("Overview", ui::live("overview", body)))
 }
 
+/// Returns whether the metadata can be read. That needs a quorum but no disk, so the backups stay visible when one has died.
+fn knows_backups(cluster: &v1::ClusterStatus) -> bool {
+    !cluster.pools.is_empty() && !cluster.alerts.iter().any(|alert| alert.is(AlertCode::NoQuorum))
+}
+
 async fn fetch(page: &Page) -> Result<SystemStatus> {
     let cluster = page.api().cluster().status(v1::ClusterStatusRequest {}).await?.into_inner();
     let alerts = page.api().alerts().list(v1::ListAlertsRequest {}).await?.into_inner().alerts;
-    if !cluster.ready {
+    if !knows_backups(&cluster) {
         return Ok(SystemStatus { cluster, alerts, ..SystemStatus::default() });
     }
     let schedules = page.api().schedules().status(v1::ScheduleStatusRequest {}).await?.into_inner();
@@ -104,7 +109,7 @@ fn figures(status: &SystemStatus, pools: &[v1::PoolStatus], now: i64) -> Markup 
     // `None` sorts first, so a policy without a backup counts as the oldest.
     let oldest = exposures.iter().map(|exposure| exposure.recovery_point.map(|time| time.seconds)).min().flatten();
     let oldest = oldest.map(|time| ui::ago(now, time));
-    let unknown = if status.cluster.ready { "None" } else { "Unknown" };
+    let unknown = if knows_backups(&status.cluster) { "None" } else { "Unknown" };
     html! {
         div.stats {
             (ui::stat("Nodes up", format!("{online} of {}", nodes.len()), html! {

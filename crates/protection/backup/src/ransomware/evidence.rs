@@ -1,4 +1,4 @@
-//! Describes the files of a suspected attack, their writers, and the commands that undo it.
+//! Describes the files of a suspected attack, their writers, and the remedies that undo it.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -6,7 +6,8 @@ use std::collections::btree_map::Entry;
 
 use namespace::{View, Writer};
 use serde::{Deserialize, Serialize};
-use types::{Actor, Directory, Export, Lin, SnapshotId, Timestamp, shell_word};
+use types::problem::Remedy;
+use types::{Actor, Directory, Export, Lin, SnapshotId, Timestamp};
 
 use super::Result;
 use super::suspects::{user_argument, users};
@@ -111,25 +112,36 @@ impl Evidence {
         groups.into_iter().map(|(export, victims)| Ok((export, Self::of(view, &victims)?))).collect()
     }
 
-    /// Returns the commands that stop the main suspect and undo its changes since a snapshot.
-    pub fn advice(&self, snapshot: &str) -> Option<String> {
-        let Suspect { actor, user, .. } = self.suspects.first()?;
-        let (block, filter) = if user.is_empty() {
+    /// Returns the remedies that stop the main suspect and undo its changes since a snapshot. Without a suspect, they undo
+    /// everyone's changes.
+    pub fn remedies(&self, snapshot: &str) -> Vec<Remedy> {
+        let path = if self.path.is_empty() { "/" } else { &self.path };
+        let of_suspect = |Suspect { actor, user, .. }: &Suspect| {
+            if !user.is_empty() {
+                let preview = Remedy::preview_roll_back_user(snapshot, path, user);
+                return Some(vec![Remedy::block_suspect(user), preview, Remedy::roll_back_user(snapshot, path, user)]);
+            }
             let address = actor.origin.address.filter(|_| actor.principal.is_none())?;
-            let export = shell_word(self.export.as_ref()?);
-            (format!("export update {export} --block {address}"), format!("--changed-from {address}"))
-        } else {
-            (format!("user block {}", shell_word(user)), format!("--changed-by {}", shell_word(user)))
+            Some(vec![
+                Remedy::block_suspect_host(self.export.as_ref()?, address),
+                Remedy::preview_roll_back_host(snapshot, path, address),
+                Remedy::roll_back_host(snapshot, path, address),
+            ])
         };
-        let undo = format!("holdfast snapshot rollback {} {} {filter}", shell_word(snapshot), shell_word(&self.path));
-        let caution = if user.is_empty() || (!actor.origin.is_verified && actor.principal.is_some()) {
-            "These commands affect every user of that host. "
+        let of_everyone = || vec![Remedy::stop_writer(), Remedy::roll_back(snapshot, path)];
+        self.suspects.first().and_then(of_suspect).unwrap_or_else(of_everyone)
+    }
+
+    /// Returns a sentence, after a space, if the main suspect may not be one person.
+    pub fn caution(&self) -> &'static str {
+        let Some(Suspect { actor, user, .. }) = self.suspects.first() else { return "" };
+        if user.is_empty() || (!actor.origin.is_verified && actor.principal.is_some()) {
+            " Blocking or undoing this writer affects every user of that host."
         } else if actor.origin.is_verified {
             ""
         } else {
-            "The host has only asserted this user. "
-        };
-        Some(format!("{caution}Run `holdfast {block}`, `{undo} --dry-run` and `{undo}`."))
+            " The host has only asserted this user."
+        }
     }
 }
 
@@ -251,10 +263,11 @@ mod tests {
             let (path, export) = ("/it's $(x)".to_owned(), Some("a b".to_owned()));
             let evidence =
                 Evidence { files: 20, directories: String::new(), writers: String::new(), path, export, suspects };
-            evidence.advice("monday").unwrap()
+            let commands = evidence.remedies("monday").into_iter().filter_map(|remedy| remedy.command());
+            format!("{} {}", evidence.caution(), Vec::from_iter(commands).join("; "))
         };
-        assert!(advice(r"CORP\bob").ends_with(r"rollback monday '/it'\''s $(x)' --changed-by 'CORP\bob'`."));
-        assert!(advice("bob").starts_with("The host has only asserted this user. Run `holdfast user block bob`"));
-        assert!(advice("").contains("every user of that host. Run `holdfast export update 'a b' --block 192.0.2.7`"));
+        assert!(advice(r"CORP\bob").ends_with(r"rollback monday '/it'\''s $(x)' --changed-by 'CORP\bob'"));
+        assert!(advice("bob").starts_with(" The host has only asserted this user. holdfast user block bob;"));
+        assert!(advice("").contains("every user of that host. holdfast export update 'a b' --block 192.0.2.7;"));
     }
 }

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use namespace::{StoreError, View};
 use serde::{Deserialize, Serialize};
-use types::{Blocklist, Export, Lin, PolicyId, Record, SiteId, SnapshotId, Timestamp};
+use types::problem::{Remedy, Span, Text};
+use types::{Blocklist, Export, Lin, PolicyId, Record, SiteId, SnapshotId, Timestamp, text};
 use wire::{AlertCode, v1};
 
 use super::changes::Replacement;
@@ -148,10 +149,46 @@ impl Incident {
 
     fn spread_alert(&self, export: &str, evidence: &Evidence) -> v1::Alert {
         let Evidence { directories, writers, .. } = evidence;
-        let advice = evidence.advice(&self.snapshot).map(|advice| format!(" {advice}")).unwrap_or_default();
-        let summary =
-            format!("The attack has spread: files look encrypted in {directories}. Written by {writers}.{advice}");
-        AlertCode::RansomwareSuspected.alert(export, summary)
+        let summary = text!(
+            "The attack has spread: files look encrypted in {}. Written by {}.{}",
+            Span::path(directories),
+            Span::detail(writers),
+            evidence.caution(),
+        );
+        self.alert(export, summary, evidence)
+    }
+
+    fn first_alert(&self) -> v1::Alert {
+        let Evidence { files, directories, writers, .. } = &self.evidence;
+        let blocked = Text::join(self.blocked.iter().map(|target| text!(" Blocked {}.", Span::value(target))), "");
+        let snapshot = Span::snapshot(&self.snapshot);
+        let snapshot = if self.is_snapshot_clean {
+            text!("Locked the last clean snapshot, {}.", snapshot)
+        } else {
+            text!("Locked snapshot {}, which already has some of them.", snapshot)
+        };
+        let held = if self.held.is_empty() {
+            text!("No backup is held yet.")
+        } else {
+            text!("Held {}.", Span::value(self.held.join(", ")))
+        };
+        let summary = text!(
+            "At least {} files look encrypted, in {}. Written by {}.{} {} {}{}",
+            *files,
+            Span::path(directories),
+            Span::detail(writers),
+            blocked,
+            snapshot,
+            held,
+            self.evidence.caution(),
+        );
+        self.alert("", summary, &self.evidence).since(Some(self.detected.into()))
+    }
+
+    fn alert(&self, subject: &str, summary: Text, evidence: &Evidence) -> v1::Alert {
+        let code = AlertCode::RansomwareSuspected;
+        let remedies = evidence.remedies(&self.snapshot).into_iter().chain([Remedy::dismiss_alert(code.name())]);
+        code.alert(subject, summary).with_remedies(remedies)
     }
 }
 
@@ -165,23 +202,8 @@ impl Findings {
     /// Returns the alert of the incident, followed by those about its spread.
     pub fn alerts(self) -> Vec<v1::Alert> {
         let Some(incident) = self.incident else { return Vec::new() };
-        let spread = Vec::from_iter(incident.spread.iter().map(|(export, found)| incident.spread_alert(export, found)));
-        let Incident { detected, evidence, snapshot, is_snapshot_clean, held, blocked, .. } = incident;
-        let advice = evidence.advice(&snapshot).map(|advice| format!(" {advice}")).unwrap_or_default();
-        let blocked = String::from_iter(blocked.iter().map(|target| format!(" Blocked {target}.")));
-        let Evidence { files, directories, writers, .. } = evidence;
-        let snapshot = if is_snapshot_clean {
-            format!("Locked the last clean snapshot, {snapshot}.")
-        } else {
-            format!("Locked snapshot {snapshot}, which already has some of them.")
-        };
-        let held =
-            if held.is_empty() { "No backup is held yet.".to_owned() } else { format!("Held {}.", held.join(", ")) };
-        let summary = format!(
-            "At least {files} files look encrypted, in {directories}. Written by {writers}.{blocked} {snapshot} {held}{advice}"
-        );
-        let first = AlertCode::RansomwareSuspected.alert("", summary).since(Some(detected.into()));
-        [first].into_iter().chain(spread).collect()
+        let spread = incident.spread.iter().map(|(export, found)| incident.spread_alert(export, found));
+        std::iter::once(incident.first_alert()).chain(spread).collect()
     }
 }
 

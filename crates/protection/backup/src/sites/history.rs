@@ -13,10 +13,10 @@ use std::time::Duration;
 use control::hold::Hold;
 use control::{By, StateError};
 use namespace::{StoreError, View};
-use policy::schedule::utc;
 use repo::{BackupInfo, Deletion, Manifest};
 use serde::{Deserialize, Serialize};
-use types::{Epoch, PolicySpec, PolicyTarget, Record, Site, SiteId, Timestamp};
+use types::problem::{Remedy, Span, Text};
+use types::{Epoch, PolicySpec, PolicyTarget, Record, Site, SiteId, Timestamp, text};
 use wire::{AlertCode, v1};
 
 use crate::BackupContext;
@@ -255,7 +255,11 @@ impl SiteHistory {
     /// Returns the alert about a soft-delete period that is about to fall.
     pub fn lowering_alert(&self, view: &View) -> Option<v1::Alert> {
         let wait = self.lowering.filter(|wait| !is_over(*wait, view))?;
-        let summary = format!("The soft-delete period of site {} falls at {:.0}.", self.site, utc(wait.purge_time()));
+        let summary = text!(
+            "The soft-delete period of site {} falls at {}.",
+            Span::site(&self.site),
+            Span::time(wait.purge_time())
+        );
         Some(AlertCode::ProtectionLowered.alert(&self.site, summary).since(Some(wait.time.into())))
     }
 
@@ -268,10 +272,10 @@ impl SiteHistory {
     fn move_alert(&self, view: &View) -> Option<v1::Alert> {
         let recent = self.departures.iter().filter(|(_, departure)| !is_over(**departure, view));
         let last = recent.clone().map(|(_, departure)| departure.time).max()?;
-        let addresses = Vec::from_iter(recent.map(|(address, _)| address.as_str())).join(", ");
-        let advice = if self.left.is_some() { " To leave a pointer there, repeat `holdfast site move`." } else { "" };
-        let summary = format!("Site {} was moved or rerouted from {addresses}.{advice}", self.site);
-        Some(AlertCode::SiteMoved.alert(&self.site, summary).since(Some(last.into())))
+        let addresses = Text::join(recent.map(|(address, _)| Span::address(address)), ", ");
+        let summary = text!("Site {} was moved or rerouted from {}.", Span::site(&self.site), addresses);
+        let repeat = self.left.is_some().then(|| Remedy::repeat_site_move(&self.site));
+        Some(AlertCode::SiteMoved.alert(&self.site, summary).preferring(repeat).since(Some(last.into())))
     }
 
     fn deletion_alert(&self, view: &View) -> Option<v1::Alert> {
@@ -279,28 +283,35 @@ impl SiteHistory {
         let deletions: Vec<_> = recent.map(|removal| removal.deletion).collect();
         let first = deletions.iter().min_by_key(|deletion| deletion.purge_time())?;
         let count = match deletions.len() {
-            1 => "1 backup was".to_owned(),
-            REMOVALS_MAX => format!("At least {REMOVALS_MAX} backups were"),
-            count => format!("{count} backups were"),
+            1 => text!("1 backup was"),
+            REMOVALS_MAX => text!("At least {} backups were", REMOVALS_MAX),
+            count => text!("{} backups were", count),
         };
         let outlook = if is_over(*first, view) {
-            "The soft-delete period is over, or was turned off".to_owned()
+            text!("The soft-delete period is over, or was turned off")
         } else {
-            format!("Nothing is purged before {:.0}", utc(first.purge_time()))
+            text!("Nothing is purged before {}", Span::time(first.purge_time()))
         };
-        let summary = format!("{count} deleted at site {}, other than by its usual retention. {outlook}.", self.site);
-        Some(AlertCode::BackupsDeleted.alert(&self.site, summary).since(Some(first.time.into())))
+        let summary = text!(
+            "{} deleted at site {}, other than by its usual retention. {}.",
+            count,
+            Span::site(&self.site),
+            outlook
+        );
+        let alert = AlertCode::BackupsDeleted.alert(&self.site, summary).since(Some(first.time.into()));
+        let is_final = deletions.iter().all(|deletion| is_over(*deletion, view));
+        Some(if is_final { alert.with_remedies([Remedy::read_audit_log()]) } else { alert })
     }
 
     pub fn object_lock_alert(&self, site: &Site) -> Option<v1::Alert> {
-        let summary = format!("Site {} has no Object Lock that its credentials can see.", site.name);
+        let summary = text!("Site {} has no Object Lock that its credentials can see.", Span::site(&site.name));
         (!self.has_object_lock && !site.is_read_only()).then(|| AlertCode::NoObjectLock.alert(&site.name, summary))
     }
 }
 
 /// Describes the space of deleted backups, the first of which is purged at `next_purge`.
-pub(crate) fn held_space(next_purge: Timestamp) -> String {
-    format!("deleted backups keep their space until a prune after {:.0} or later", utc(next_purge))
+pub(crate) fn held_space(next_purge: Timestamp) -> Text {
+    text!("deleted backups keep their space until a prune after {} or later", Span::time(next_purge))
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use control::hold::Cause;
 use control::{By, StateError, Supervisor, Task, TaskRunner};
 use namespace::View;
 use parking_lot::Mutex;
@@ -13,12 +14,13 @@ use roles::{Event, Role, Takeover};
 use runtime::{Clock, Shutdown};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
-use types::{Action, ClusterId, ClusterRole, Condition, RecordUpdate, Site, SiteId};
+use types::problem::Span;
+use types::{Action, ClusterId, ClusterRole, Condition, RecordUpdate, Site, SiteId, text};
 use wire::{AlertCode, v1};
 
-use super::PendingPromotion;
 use super::maintenance::Result;
 use super::upkeep::SiteUpkeep;
+use super::{PendingPromotion, UnfencedSite};
 use crate::{BackupContext, Maintainer, Options};
 
 /// Time between two checks of a site. Each costs one read and two listings.
@@ -43,6 +45,8 @@ pub(crate) enum Owner {
     Adopting(ClusterId),
     /// The site cannot be read.
     Unknown,
+    /// This cluster has adopted it under a generation that its metadata does not have. Only the record of a check has this.
+    LaterSelf,
 }
 
 /// Returns whether a cluster with this role writes to its sites.
@@ -103,13 +107,27 @@ pub(crate) fn alerts(view: &View) -> Result<Vec<v1::Alert>, StateError> {
     for site in view.sites()?.iter().filter(|_| is_primary) {
         let name = &site.name;
         let owner = recorded_owner(view, site)?;
+        let not_owned = |summary| AlertCode::SiteNotOwned.alert(name, summary);
         if let Owner::Other(cluster) | Owner::Adopting(cluster) = owner {
-            let alert = AlertCode::SiteNotOwned.alert(name, format!("Another cluster has taken over site {name}."));
-            alerts.push(v1::Alert { remedy: format!("{} Its ID is {cluster}.", alert.remedy), ..alert });
+            let id = Span::value(cluster);
+            alerts.push(not_owned(text!(
+                "Another cluster has taken over site {}. Its ID is {}.",
+                Span::site(name),
+                id
+            )));
+        } else if owner == Owner::LaterSelf {
+            // A forced cluster locks the former members out first, and records its new generation afterwards.
+            if view.record::<UnfencedSite>(&site.id.to_string())?.is_none() {
+                alerts.push(not_owned(text!(
+                    "Site {} was last adopted with newer metadata than this cluster now has.",
+                    Span::site(name)
+                )));
+            }
         } else if PendingPromotion::of(view, site.id)?.is_some() {
-            alerts.push(AlertCode::SiteNotOwned.alert(name, format!("The promotion has not adopted site {name}.")));
+            alerts.push(not_owned(text!("The promotion has not adopted site {}.", Span::site(name))));
         } else if owner == Owner::Unknown {
-            let summary = format!("The cluster cannot check that it still owns site {name}, and reaches no other.");
+            let summary =
+                text!("The cluster cannot check that it still owns site {}, and reaches no other.", Span::site(name));
             unknown.push(AlertCode::SiteOwnerUnknown.alert(name, summary));
         }
         has_answer |= owner != Owner::Unknown && !site.is_read_only();
@@ -159,7 +177,13 @@ impl Maintainer {
 
     /// On the leader, records the result of a check for the alerts, and completes an interrupted adoption.
     async fn note_owner(&self, site: &Site, owner: Owner) {
+        let owner = if owner == Owner::Other(self.context.cluster) { Owner::LaterSelf } else { owner };
         let note = async {
+            // Reverted metadata may use no site, so a failed check says nothing about the site.
+            let is_held = |view: View| Cause::MetadataReverted.is_held(&view);
+            if owner == Owner::Unknown && self.context.state.read(is_held).await? {
+                return Ok(());
+            }
             let set =
                 |record: &mut SiteUpkeep| record.owner = (owner != Owner::This).then_some((site.generation, owner));
             self.context.state.update(&site.id.to_string(), By::NODE, set).await?;

@@ -14,7 +14,8 @@ use repo::names::BOOTSTRAP_NAME;
 use runtime::{Clock, Space};
 use serde::{Deserialize, Serialize};
 use site::{Location, SiteError};
-use types::{Epoch, Record, Site, SiteId, Timestamp};
+use types::problem::{Span, Text};
+use types::{Epoch, Record, Site, SiteId, Timestamp, text};
 use wire::{AlertCode, v1};
 
 use crate::{BackupContext, Maintainer};
@@ -54,13 +55,17 @@ impl SiteSpace {
 
     /// A full directory is also nearly full, so that the warning does not clear when things get worse.
     pub fn alerts(&self, site: &str, next_purge: Option<Timestamp>) -> Vec<v1::Alert> {
-        let no_space = (self.used_percent == Some(100)).then_some("its file system has no space left");
-        let held = next_purge.map(|time| format!("; {}", super::history::held_space(time))).unwrap_or_default();
-        let full = |reason| AlertCode::SiteFull.alert(site, format!("Site {site} is full: {reason}{held}."));
-        let nearly_full = |percent| {
-            AlertCode::SiteNearlyFull.alert(site, format!("The file system of site {site} is {percent}% full{held}."))
+        let no_space = (self.used_percent == Some(100)).then(|| text!("its file system has no space left"));
+        let held = || next_purge.map(|time| text!("; {}", super::history::held_space(time))).unwrap_or_default();
+        let full = |reason: Text| {
+            AlertCode::SiteFull.alert(site, text!("Site {} is full: {}{}.", Span::site(site), reason, held()))
         };
-        self.refusal.as_deref().or(no_space).map(full).into_iter().chain(self.used_percent.map(nearly_full)).collect()
+        let nearly_full = |percent: u64| {
+            let summary = text!("The file system of site {} is {}% full{}.", Span::site(site), percent, held());
+            AlertCode::SiteNearlyFull.alert(site, summary)
+        };
+        let reason = self.refusal.clone().map(Text::from).or(no_space);
+        reason.map(full).into_iter().chain(self.used_percent.map(nearly_full)).collect()
     }
 
     /// Forgets how full the store is, because the site has left it.

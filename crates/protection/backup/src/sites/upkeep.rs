@@ -6,7 +6,8 @@ use control::{By, State, StateError};
 use namespace::{StoreError, View};
 use repo::{LockState, Replacement, SweepReport, Writer};
 use serde::{Deserialize, Serialize};
-use types::{Condition, Record, RecordUpdate, SiteId, Stored, Timestamp, rounded_bytes};
+use types::problem::{Remedy, Span, Text};
+use types::{Condition, Record, RecordUpdate, SiteId, Stored, Timestamp, rounded_bytes, text};
 use wire::{AlertCode, v1};
 
 /// A result whose error is a [`StateError`], unless it names another.
@@ -76,17 +77,25 @@ impl SiteUpkeep {
 
     /// Returns the alerts at the state time `now`.
     pub fn alerts(&self, site: &str, now: Timestamp) -> Vec<v1::Alert> {
-        let noncurrent = (self.bytes_noncurrent > 0).then(|| {
-            let bytes = rounded_bytes(self.bytes_noncurrent);
-            format!(
-                "the bucket is versioned, so the {bytes} deleted last are stored until a lifecycle rule expires them"
-            )
+        let mut causes = Vec::from_iter(self.deferred.clone().map(Text::from));
+        let mut remedies = Vec::new();
+        if self.deferred.is_some() {
+            remedies.extend([Remedy::wait_for_locks(), Remedy::sweep_site(site)]);
+        }
+        if self.bytes_noncurrent > 0 {
+            let bytes = Span::bytes(self.bytes_noncurrent);
+            causes.push(text!(
+                "the bucket is versioned, so the {} deleted last are stored until a lifecycle rule expires them",
+                bytes
+            ));
+            remedies.push(Remedy::expire_old_versions());
+        }
+        let not_freed = (!causes.is_empty()).then(|| {
+            let summary = text!("Site {}: {}.", Span::site(site), Text::join(causes, "; "));
+            AlertCode::SpaceNotFreed.alert(site, summary).with_remedies(remedies)
         });
-        let causes = Vec::from_iter(self.deferred.iter().cloned().chain(noncurrent)).join("; ");
-        let not_freed =
-            (!causes.is_empty()).then(|| AlertCode::SpaceNotFreed.alert(site, format!("Site {site}: {causes}.")));
         let overdue = self.kept_out.filter(|since| since.plus(KEPT_OUT_MAX) <= now).map(|since| {
-            let summary = format!("Unfinished backups have kept prunes from site {site} for over a week.");
+            let summary = text!("Unfinished backups have kept prunes from site {} for over a week.", Span::site(site));
             AlertCode::PruneOverdue.alert(site, summary).since(Some(since.into()))
         });
         not_freed.into_iter().chain(overdue).collect()

@@ -9,7 +9,8 @@ use namespace::{StoreError, View};
 use repo::{DamagedFile, ObjectNumber};
 use serde::{Deserialize, Serialize};
 use types::encoding::is_default;
-use types::{Epoch, Lin, Record, SetId, Timestamp};
+use types::problem::Span;
+use types::{Epoch, Lin, Record, SetId, Timestamp, text};
 use wire::{AlertCode, InvalidMessage, v1};
 
 use crate::BackupContext;
@@ -301,8 +302,8 @@ impl Verification {
     }
 
     pub(crate) fn lock_alert(&self, site: &str) -> Option<v1::Alert> {
-        let summary =
-            format!("The locks on the objects at site {site} were not extended: {}.", self.lock_failure.as_ref()?);
+        let reason = Span::detail(self.lock_failure.as_ref()?);
+        let summary = text!("The locks on the objects at site {} were not extended: {}.", Span::site(site), reason);
         Some(AlertCode::LocksNotExtended.alert(site, summary))
     }
 

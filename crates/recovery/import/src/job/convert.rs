@@ -3,7 +3,8 @@
 use control::job::shared::{self, SharedJob as _};
 use namespace::{StoreError, View};
 use restore::Estimate;
-use types::{ClusterRole, Timestamp};
+use types::problem::{Span, Text};
+use types::{ClusterRole, Timestamp, text};
 use wire::v1::job_progress::Unit;
 use wire::v1::{self, JobState, RestorePhase, restore_job};
 use wire::{AlertCode, JobDetails as _, JobName};
@@ -23,7 +24,7 @@ pub fn alerts(view: &View, now: Timestamp) -> Result<Vec<v1::Alert>, StoreError>
         None => return Ok(Vec::new()),
         Some(ClusterRole::Standby { .. }) => {
             let jobs = control::job::open_values::<Job>(view, JobName::RESTORE)?;
-            let summary = |job: &Job| Some(format!("This cluster is a standby, {}.", following(job.standby()?, now)));
+            let summary = |job: &Job| Some(text!("This cluster is a standby, {}.", following(job.standby()?, now)));
             let standby = jobs.iter().find_map(summary).map(|summary| AlertCode::ClusterStandby.alert("", summary));
             let lagging = jobs.iter().filter_map(|job| lag_alert(job, view.state_time()));
             return Ok(lagging.chain(standby).collect());
@@ -34,14 +35,12 @@ pub fn alerts(view: &View, now: Timestamp) -> Result<Vec<v1::Alert>, StoreError>
         Some(ClusterRole::Demoting) => AlertCode::ClusterDemoted.alert("", "The cluster is being demoted."),
         Some(ClusterRole::Demoted) => AlertCode::ClusterDemoted.alert("", "The cluster has been demoted."),
         Some(ClusterRole::Superseded { site, owner }) => {
-            let summary = format!("Another cluster has been promoted, and has taken over site {site}.");
-            let alert = AlertCode::ClusterSuperseded.alert("", summary);
-            let remedy = format!(
-                "That cluster's ID is {owner}. If an intruder did that, do not follow it. If that cluster is lost, \
-                 `holdfast cluster promote --force` makes this one writable again. {}",
-                alert.remedy
+            let summary = text!(
+                "Another cluster has been promoted, and has taken over site {}. Its ID is {}.",
+                Span::site(site),
+                Span::value(owner),
             );
-            v1::Alert { remedy, ..alert }
+            AlertCode::ClusterSuperseded.alert("", summary)
         }
     };
     Ok(vec![alert])
@@ -53,20 +52,22 @@ fn lag_alert(job: &Job, now: Timestamp) -> Option<v1::Alert> {
     let is_stuck = job.problem.is_some() || standby.damage.is_some();
     let caught_up = standby.caught_up.or(standby.served.time().filter(|_| is_stuck));
     let overdue = caught_up.filter(|time| now.seconds_after(*time) > LAG_SECONDS_MAX);
-    let summary = match (&standby.obstacle, overdue.map(policy::schedule::utc)) {
-        (Some(obstacle), None) => format!("The standby is behind: {obstacle}."),
-        (Some(obstacle), Some(time)) => format!("The standby was last up to date at {time}: {obstacle}."),
-        (None, time) => format!("The standby was last up to date at {}.", time?),
+    let summary = match (&standby.obstacle, overdue.map(Span::time)) {
+        (Some(obstacle), None) => text!("The standby is behind: {}.", Span::detail(obstacle)),
+        (Some(obstacle), Some(time)) => {
+            text!("The standby was last up to date at {}: {}.", time, Span::detail(obstacle))
+        }
+        (None, time) => text!("The standby was last up to date at {}.", time?),
     };
     Some(AlertCode::StandbyLagging.alert(&JobName::restore(job.id).to_string(), summary))
 }
 
 /// Describes the progress of a standby.
-fn following(standby: &Standby, now: Timestamp) -> String {
-    let Some(served) = standby.served.time() else { return "catching up".to_owned() };
+fn following(standby: &Standby, now: Timestamp) -> Text {
+    let Some(served) = standby.served.time() else { return "catching up".into() };
     let verb = if standby.role().promotion().is_some() { "promoting" } else { "following" };
-    let checked = standby.caught_up.map(|time| format!("; up to date {} s ago", now.seconds_after(time)));
-    format!("{verb}: the files are as of {} s ago{}", now.seconds_after(served), checked.unwrap_or_default())
+    let checked = standby.caught_up.map(|time| text!("; up to date {} s ago", now.seconds_after(time)));
+    text!("{}: the files are as of {} s ago{}", verb, now.seconds_after(served), checked.unwrap_or_default())
 }
 
 /// Adds the progress and the details of a restore to a job from [`control::job`], and leaves other kinds as they are. `now` is

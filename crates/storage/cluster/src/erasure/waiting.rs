@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use namespace::View;
 use serde::{Deserialize, Serialize};
-use types::{Condition, NodeId, Record, RecordUpdate};
+use types::problem::Span;
+use types::{Condition, NodeId, Record, RecordUpdate, text};
 use wire::{AlertCode, v1};
 
 use super::assignment::Assignment;
@@ -51,7 +52,11 @@ pub(super) fn update(
 /// The state cannot be read.
 pub fn alerts(view: &View) -> Result<Vec<v1::Alert>> {
     let alert = |stored: types::Stored<Waiting>| {
-        let summary = format!("The conversion of pool {} waits for space: {}.", stored.name, stored.value.reason);
+        let summary = text!(
+            "The conversion of pool {} waits for space: {}.",
+            Span::pool(&stored.name),
+            Span::detail(&stored.value.reason)
+        );
         AlertCode::ConversionWaiting.alert(&stored.name, summary)
     };
     Ok(view.records::<Waiting>()?.into_iter().map(alert).collect())

@@ -11,7 +11,8 @@ use std::time::Duration;
 use control::{By, State, StateError};
 use namespace::{StoreError, View};
 use serde::{Deserialize, Serialize};
-use types::{Action, Condition, Errno, ErrorKind, Node, NodeId, Principal, Record, RecordUpdate, Stored};
+use types::problem::Remedy;
+use types::{Action, Condition, Errno, ErrorKind, Node, NodeId, Principal, Record, RecordUpdate, Stored, text};
 use wire::{AlertCode, ErrorCode, Failure, v1};
 
 use crate::net::{Survey, node_id};
@@ -198,8 +199,12 @@ impl Levels {
 pub(crate) fn alert(status: &v1::ClusterStatus) -> Option<v1::Alert> {
     let level = status.format_level;
     let possible = status.supported_format_level().filter(|supported| *supported > level)?;
-    let summary = format!("The cluster is at format level {level}, and all nodes support level {possible}.");
-    Some(AlertCode::UpgradeUnfinished.alert("", summary))
+    let summary = text!(
+        "The upgrade is not finished: the cluster is at format level {}, and all nodes support level {}.",
+        level,
+        possible
+    );
+    Some(AlertCode::UpgradeUnfinished.alert("", summary).with_remedies([Remedy::raise_format_level(possible)]))
 }
 
 #[cfg(test)]

@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use namespace::{InheritedRule, StoredContent, View};
 use placement::Topology;
+use types::problem::{Remedy, Span};
 use types::{
     BlockId, BlockLocation, Constraint, FileExtent, Labels, Lin, NodeId, PgId, PlacementCheck, PlacementGroup,
-    PlacementRule, PoolId, Replica, SnapshotId, VolumeId,
+    PlacementRule, PoolId, Replica, SnapshotId, VolumeId, text,
 };
 use wire::{AlertCode, v1};
 
@@ -37,7 +38,11 @@ pub async fn list(state: &ReplicatedState) -> Result<Vec<v1::PlacementRule>> {
 pub fn alerts(view: &View) -> Result<Vec<v1::Alert>> {
     let alert = |rule: v1::PlacementRule| {
         let path = display_name(&rule.path, &rule.former_path);
-        AlertCode::PlacementUnmet.alert(&path, format!("The placement rule of {path} is not met: {}.", rule.problem))
+        let summary = text!("The placement rule of {} is not met: {}.", Span::path(&path), Span::detail(&rule.problem));
+        let deletion = (!rule.path.is_empty()).then(|| Remedy::delete_placement_rule(&path));
+        AlertCode::PlacementUnmet
+            .alert(&path, summary)
+            .with_remedies(std::iter::once(Remedy::add_matching_nodes()).chain(deletion))
     };
     Ok(Report::read(view)?.rules()?.into_iter().filter(|rule| !rule.problem.is_empty()).map(alert).collect())
 }

@@ -56,8 +56,8 @@ pub struct LostCount {
 /// The files in the head that have lost blocks, as far as a bounded search has found them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LostSample {
-    /// The number of files.
-    pub files: usize,
+    /// The inodes of the files.
+    pub files: BTreeSet<Lin>,
     /// The paths of the first three.
     pub examples: Vec<Bytes>,
     /// Whether the search stopped at its limit.
@@ -209,7 +209,7 @@ impl Losses {
                 && found.insert(lin)
                 && tree::parent(&*self.view.rows, self.view.point, lin)?.is_some()
             {
-                sample.files += 1;
+                sample.files.insert(lin);
                 if sample.examples.len() < SAMPLE_EXAMPLES {
                     sample.examples.push(self.view.first_path(lin)?);
                 }

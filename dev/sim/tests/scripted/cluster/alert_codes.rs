@@ -34,7 +34,7 @@ fn put(cli: &Cli, name: &str, length: usize) {
 }
 
 /// Destroys the first node's replica of a file.
-fn corrupt_replica(cluster: &Cluster, name: &str) {
+pub(super) fn corrupt_replica(cluster: &Cluster, name: &str) {
     let content = fs::read(cluster.path(name)).unwrap();
     for path in files_under(&cluster.path("n1/volume")).into_iter().filter(|path| path.is_file()) {
         if let Some(at) = memchr::memmem::find(&fs::read(&path).unwrap(), &content[1000..1032]) {

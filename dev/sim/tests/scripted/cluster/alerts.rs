@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde_json::Value;
 use sim::cluster::{Cli, Cluster, eventually, simulate, sleep};
 
+use super::alert_codes::corrupt_replica;
 use crate::support::{PROMPT_ALERTS, Webhook, write_random};
 
 fn subscribe(cli: &Cli, name: &str) -> Webhook {
@@ -213,18 +214,22 @@ fn unmounted_disk_of_a_lone_node_is_one_alert_that_names_the_files() {
         let files: Vec<_> = listed.iter().filter_map(|row| row["path"].as_str()).collect();
         assert!(files.len() > 3 && files.len() < 24, "{files:?}");
         let risk = format!("{} files cannot be read: {} and others.", files.len(), files[..3].join(", "));
-        assert!(sent.starts_with(&format!("{headline}\n  At risk: {risk}\n  Alert: disk_failed (critical)")), "{sent}");
-        assert_plain(sent.split_once("Holdfast cluster").unwrap().0);
-        assert!(sent.contains("`systemctl restart holdfastd`") && !sent.contains("try to reopen"), "{sent}");
+        assert!(sent.starts_with(&headline) && sent.contains("Alert: disk_failed (critical)"), "{sent}");
+        assert!(sent.contains(&format!("At risk: {risk} No policy has a backup.")), "{sent}");
+        assert_plain(&sent);
+        assert!(sent.contains("and then restart n1") && !sent.contains("try to reopen"), "{sent}");
         let viewed = cluster.cli_without_cluster().run("--context vera --json status").text();
-        assert!(viewed.contains("files cannot be read.") && !viewed.contains("plan.txt"), "{viewed}");
+        assert!(viewed.contains("files cannot be read: [hidden path]") && !viewed.contains("plan.txt"), "{viewed}");
 
         eventually("the disk's tasks to count as failing", || alert(&cli, "task_failing").is_some());
         // Enough evaluations to send it.
         sleep(Duration::from_secs(5));
         for command in ["status", "cluster status"] {
             let shown = causes(&cli, command);
-            assert!(matches!(&shown[..], [cause] if cause.contains(&format!("{headline} [critical"))), "{shown:?}");
+            assert!(
+                matches!(&shown[..], [cause] if cause.contains(&headline) && cause.contains(" [critical ")),
+                "{shown:?}"
+            );
             cli.run(command).assert_stdout(&risk).assert_stdout("    - Some data is on no disk that works.");
         }
         assert_eq!(webhook.accepted().len() - webhook.test_messages(), 1, "{:?}", webhook.accepted());
@@ -248,7 +253,44 @@ fn unmounted_disk_of_a_lone_node_is_one_alert_that_names_the_files() {
         cluster.node(1).start().unwrap();
         let sent = message(&webhook, "resolved", "data_unreadable");
         assert!(sent.contains("Not resolved yet: Policy p: backup 1 lacks unreadable files"), "{sent}");
-        assert!(sent.contains(&format!("Resolved: {headline}\n  Also resolved: Some data")), "{sent}");
+        assert!(sent.contains(&format!("Resolved: {headline}")) && sent.contains("Also resolved: Some data"), "{sent}");
+    });
+}
+
+#[test]
+fn dying_disk_of_a_lone_node_is_one_message_that_names_the_disk_the_files_and_the_backup() {
+    simulate(|| {
+        let cluster = Cluster::formed_with(1, PROMPT_ALERTS).unwrap();
+        let cli = cluster.cli(1);
+        for name in ["a", "b", "c", "d", "e"] {
+            write_random(&cluster.path(name), 100_000);
+            cli.ok(&format!("fs put DIR/{name} /{name}"));
+        }
+        fs::create_dir(cluster.path("vault")).unwrap();
+        cli.add_site("file://DIR/vault");
+        cli.all_ok(&["policy create p / --site cloud --schedule @yearly --timezone Asia/Tokyo", "backup run p"]);
+        let webhook = subscribe(&cli, "hook");
+        let backed_up = cli.run_json("status").rows().remove(0)["exposure"][0]["recovery_point"].clone();
+
+        // One file fails before the whole disk does.
+        corrupt_replica(&cluster, "a");
+        cli.run("pool scrub --detach");
+        eventually("the lost block", || alert(&cli, "blocks_lost").is_some());
+        sleep(Duration::from_secs(2));
+        fs::rename(cluster.path("n1/volume"), cluster.path("dead")).unwrap();
+        fs::create_dir(cluster.path("n1/volume")).unwrap();
+
+        let sent = message(&webhook, "firing", "disk_failed");
+        assert_eq!(message(&webhook, "firing", "blocks_lost"), sent, "the consequence has not waited for its cause");
+        assert!(sent.starts_with("Disk ") && sent.contains("n1/volume of node n1"), "{sent}");
+        assert!(sent.contains("5 files cannot be read: /a, /b, /c and others. The backup of "), "{sent}");
+        assert!(sent.contains(" JST at site cloud has all of them.") && !sent.contains("1 file "), "{sent}");
+        assert!(sent.contains("\nHoldfast on n1\n"), "{sent}");
+        assert_plain(&sent);
+        let remedies = alert(&cli, "disk_failed").unwrap()["remedies"].clone();
+        assert_eq!([&remedies[0]["action"], &remedies[1]["action"]], ["remount_disk", "replace_disk_accepting_loss"]);
+        let status = cli.run_json("status").rows().remove(0);
+        assert!(backed_up.is_string() && status["exposure"][0]["recovery_point"] == backed_up, "{status}");
     });
 }
 

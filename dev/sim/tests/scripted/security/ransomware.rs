@@ -76,7 +76,7 @@ fn remove(cli: &Cli, directory: &str, files: impl Iterator<Item = File>) {
 fn summary(cli: &Cli) -> Option<String> {
     let alerts = cli.run_json("status").last_row()["alerts"].as_array().unwrap().clone();
     let alert = alerts.iter().find(|alert| alert["code"] == "ransomware_suspected")?;
-    Some(alert["summary"].as_str().unwrap().to_owned())
+    Some(format!("{} {}", alert["summary"].as_str().unwrap(), alert["remedy"].as_str().unwrap()))
 }
 
 /// Waits until the alert says all of `texts`, and returns it.

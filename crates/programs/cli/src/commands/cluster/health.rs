@@ -1,7 +1,9 @@
 //! Presents alerts, what the data survives, and the progress of recovery.
 
+use jiff::tz::TimeZone;
 use serde_json::{Value, json};
 use types::Timestamp;
+use types::problem::{Span, Text};
 use wire::{AlertGroup, v1};
 
 use crate::ui::text;
@@ -28,21 +30,23 @@ pub fn survival_value(survival: &v1::Survival) -> Value {
     })
 }
 
-/// Describes a cause, with its consequences indented beneath it.
+/// Describes a cause, with its consequences and the remedies indented beneath it. Times are local.
 fn group_text(group: &AlertGroup<'_>) -> String {
-    let printable = |text: &str| client::printable(text.as_bytes()).to_string();
-    let v1::Alert { summary, code, remedy, start_time, .. } = group.cause;
-    let since = text::time_of(*start_time).map(|time| format!(", since {}", text::time(time))).unwrap_or_default();
-    let risk = group.risk();
+    let zone = TimeZone::system();
+    let printable = |text: String| client::printable(text.as_bytes()).to_string();
+    let shown = |text: Text| printable(text.in_zone(&zone));
+    let v1::Alert { code, start_time, .. } = group.cause;
+    let since = text::time_of(*start_time).map(|time| format!(", since {}", shown(Span::time(time).into())));
+    let severity = group.severity().name();
     let mut lines = vec![
-        format!("! {} [{} {code}{since}]", printable(summary), group.severity().name()),
-        format!("  {} {}", printable(&risk), printable(remedy)),
+        format!("! {} [{severity} {code}{}]", shown(group.cause.summary_text()), since.unwrap_or_default()),
+        format!("  {}", shown(group.risk_text())),
     ];
     for alert in &group.consequences {
-        let further_risk = if risk.contains(&alert.risk) { String::new() } else { printable(&alert.risk) + " " };
-        lines.push(format!("    - {} [{} {}]", printable(&alert.summary), alert.severity().name(), alert.code));
-        lines.push(format!("      {further_risk}{}", printable(&alert.remedy)));
+        lines.push(format!("    - {} [{} {}]", shown(alert.summary_text()), alert.severity().name(), alert.code));
+        lines.extend(group.further_risk(alert).map(|risk| format!("      {}", shown(risk))));
     }
+    lines.extend(group.remedies().iter().map(|remedy| format!("  > {}", printable(remedy.for_shell()))));
     lines.join("\n")
 }
 
@@ -52,11 +56,14 @@ pub fn alerts_value(alerts: &[v1::Alert]) -> Value {
         json!({
             "code": alert.code,
             "subject": alert.subject,
+            "subjects": alert.subjects,
             "severity": alert.severity().name(),
             "since": text::exact_time_of(alert.start_time),
             "summary": alert.summary,
             "risk": alert.risk,
             "remedy": alert.remedy,
+            "remedies": alert.remedies,
+            "error_codes": alert.error_codes,
             "causes": alert.causes,
         })
     };

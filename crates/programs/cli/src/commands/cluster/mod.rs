@@ -441,5 +441,6 @@ fn hold_value(hold: &v1::Hold) -> Value {
         "summary": hold.summary,
         "risk": hold.risk,
         "remedy": hold.remedy,
+        "remedies": hold.alert.as_ref().map(|alert| &alert.remedies),
     })
 }

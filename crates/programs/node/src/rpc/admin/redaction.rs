@@ -4,15 +4,13 @@
 use control::job::JobKind as _;
 use rollback::Rollback;
 use tonic::Request;
-use wire::{AlertCode, JobDetails as _, JobName, v1};
+use wire::{JobDetails as _, JobName, v1};
 
 /// The kinds of job whose reports and errors name files.
 const FILE_KINDS: [&str; 4] = [JobName::RESTORE, JobName::SNAPSHOT_RESTORE, JobName::ACL, Rollback::NAME];
 const HIDDEN: &str = "only operators and admins can see the details, which may name files";
 /// The start of a backup's warning that names a file.
 const UNREADABLE: &str = "cannot read ";
-/// What precedes the file that the summary of an alert gives as an example.
-const EXAMPLE: &str = ", such as /";
 
 /// What is removed from the responses to one caller.
 #[derive(Clone, Copy)]
@@ -55,26 +53,7 @@ impl Redaction {
     }
 
     pub fn alert(self, alert: v1::Alert) -> v1::Alert {
-        if !self.hides_names {
-            return alert;
-        }
-        let is_of_job = (alert.is(AlertCode::JobFailed) || alert.is(AlertCode::JobPartial))
-            && alert.subject.parse::<JobName>().is_ok_and(|name| FILE_KINDS.contains(&name.kind.as_str()));
-        let is_loss = alert.is(AlertCode::DataUnreadable) || alert.is(AlertCode::BlocksLost);
-        if let Some((count, _paths)) = alert.risk.split_once(':').filter(|_| is_loss) {
-            return v1::Alert { risk: format!("{count}."), ..alert };
-        }
-        let problem = match alert.summary.split_once(EXAMPLE) {
-            _ if is_of_job => &format!("Job {} has a problem", alert.subject),
-            _ if alert.is(AlertCode::ChangesLost) => "A mount could not commit its changes",
-            _ if alert.is(AlertCode::RansomwareSuspected) => "Many files look encrypted",
-            _ if alert.is(AlertCode::BackupWarning) && alert.summary.contains(UNREADABLE) => {
-                &format!("Policy {} could not read some files", alert.subject)
-            }
-            Some((problem, _path)) => problem,
-            None => return alert,
-        };
-        v1::Alert { summary: format!("{problem}: {HIDDEN}."), ..alert }
+        if self.hides_names { alert.for_viewer() } else { alert }
     }
 }
 

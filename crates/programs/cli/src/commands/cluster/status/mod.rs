@@ -25,7 +25,7 @@ pub async fn run(invocation: &mut Invocation) -> Result<()> {
     let health = cluster.health_name();
     // Without a quorum, or with damaged metadata, the other requests might only time out.
     let is_intact = cluster.nodes.iter().all(|node| node.metadata_damage.is_empty());
-    let is_known = is_intact && cluster.ready && !alerts.iter().any(|alert| alert.is(AlertCode::NoQuorum));
+    let is_known = is_intact && !cluster.pools.is_empty() && !alerts.iter().any(|alert| alert.is(AlertCode::NoQuorum));
     let (schedules, jobs, sites, tiered) = if is_known {
         futures::try_join!(
             client.schedule_status(),
