@@ -252,6 +252,10 @@ fn older_data_directory_writes_no_backup() {
         start(&mut cluster, &[1]);
         eventually("the alert", || is_reported_as_reverted(&cli));
         assert!(!cli.fails("backup run p", "metadata_reverted").stderr.contains("check the mount"));
+        // The check of the site's owner has given up by then.
+        sleep(Duration::from_mins(2));
+        let status = cli.run("status").text();
+        assert!(!status.contains("site_unreachable") && !status.contains("site_owner_unknown"), "{status}");
         put(&cli, "meanwhile");
 
         stop(&mut cluster, &[1]);

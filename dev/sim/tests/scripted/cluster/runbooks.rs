@@ -111,6 +111,11 @@ fn survivor_continues_alone_and_fences_the_former_members() {
         assert!(waiting.stderr().lines().next().unwrap().contains("waiting for a node"));
         cluster.node(1).start_with(&[option]).unwrap();
         waiting.wait(DEADLINE).unwrap().assert_code(0);
+        eventually("the adoption of the repository", || {
+            let status = survivor.run("status").text();
+            assert!(!status.contains("site_not_owned"), "the survivor takes itself for a rival: {status}");
+            survivor.ok("audit").contains("site.adopt")
+        });
         assert_stored(&survivor, "intact");
         survivor.exits(7, "fs cat /damaged");
         put(&survivor, "alone");
@@ -120,14 +125,12 @@ fn survivor_continues_alone_and_fences_the_former_members() {
         until_healthy(&context, &["n1"]);
         assert!(survivor.ok("pool list").contains("returns to 3 replicas"));
         assert_eq!(context.json("context list")["endpoints"].as_array().unwrap().len(), 1);
-        eventually("the repository to be fenced", || survivor.ok("audit").contains("site.adopt"));
 
         // The old majority returns while it cannot reach the survivor.
         stop(&mut cluster, &[1]);
         start(&mut cluster, &[2, 3]);
         cluster.cli(2).fails("backup run daily", "this cluster is fenced");
-        let fenced =
-            || Some(cluster.cli(2).run("status").text()).filter(|it| it.contains("site_not_owned")).ok_or("no alert");
+        let fenced = || Some(cluster.cli(2).run("status").text()).filter(|it| it.contains("site_not_owned")).ok_or("no alert");
         let status = wait_for("the alert about the site", Duration::from_mins(3), fenced).unwrap();
         assert!(status.contains("adopted with newer metadata") && !status.contains("Another cluster"), "{status}");
         cluster.node(1).start_with(&[option]).unwrap();
