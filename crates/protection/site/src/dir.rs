@@ -5,6 +5,9 @@
 //! staging file, which listings skip. A put that finds the name taken also syncs the directory, since the earlier
 //! writer may have crashed between link and sync.
 //!
+//! A large object takes the same steps here instead of in the library, so that it can bypass the page cache. Filling that would
+//! take a third of a backup's CPU time, and displace what users read.
+//!
 //! A lost mount exposes an empty, writable mount point. To detect that, the directory is held open and compared with
 //! its path before and after each put, and before reporting an object as missing. The open descriptor also blocks a
 //! normal unmount. A put that races with a forced unmount may leave its object in the wrong directory, but fails.
@@ -15,6 +18,7 @@ use std::collections::BinaryHeap;
 use std::error::Error;
 use std::io;
 use std::ops::Range;
+use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,6 +33,9 @@ use walkdir::WalkDir;
 
 use crate::error::{is_symlink_loop, kind_of_cause};
 use crate::{Backend, Listed, Operation, Put, READ_LENGTH_MAX, Reply, Result, SiteError};
+
+/// Objects of at least this many bytes are written with direct I/O, if they are aligned in memory as a `Buffer` is.
+const DIRECT_LENGTH_MIN: usize = 2 << 20;
 
 /// Stores objects as files in a directory. Slashes in names create subdirectories.
 #[derive(Debug)]
@@ -91,13 +98,47 @@ impl Dir {
         }
     }
 
-    /// Syncs the directory entry of an object created by another writer.
+    /// Tries to give a large object its name with [`link_direct`], and returns whether it did. If not, the library repeats the
+    /// put: it creates missing directories, avoids abandoned staging files, and reports any lasting error.
+    async fn try_link_direct(&self, path: &ObjectPath, bytes: &Bytes) -> bool {
+        if bytes.len() < DIRECT_LENGTH_MIN {
+            return false;
+        }
+        let Ok(path) = self.store.path_to_filesystem(path) else { return false };
+        let (files, bytes) = (self.files.clone(), bytes.clone());
+        let linked = blocking(move || link_direct(&files, &path, &bytes)).await;
+        linked.inspect_err(|error| tracing::debug!(site = self.site, %error, "cannot put with direct I/O")).is_ok()
+    }
+
+    /// Syncs the directory entry of an object.
     async fn sync_parent(&self, name: &str) -> Result<()> {
         let directory = self.path.join(name).parent().map_or_else(|| self.path.clone(), Path::to_owned);
         let files = self.files.clone();
         let synced = blocking(move || files.sync_dir(&directory)).await;
         synced.map_err(|cause| SiteError::store(&self.site, name, Operation::Put, cause))
     }
+}
+
+/// Writes and syncs a staging file, links it to `path` unless that exists, and removes it. The caller must sync the directory.
+/// Blocks the calling thread.
+fn link_direct(files: &Files, path: &Path, bytes: &[u8]) -> io::Result<()> {
+    // The library numbers its staging files from 1.
+    let mut staging = path.as_os_str().to_owned();
+    staging.push("#0");
+    let staging = PathBuf::from(staging);
+    // The umask decides the mode, as for all other objects. `Files::create` would hide the object from the site's other users.
+    let created = std::fs::OpenOptions::new().write(true).create_new(true).open(&staging)?;
+    // One of those users could have replaced the name with a symbolic link by now.
+    let descriptor = PathBuf::from(format!("/proc/self/fd/{}", created.as_raw_fd()));
+    let written = files.open_update(&descriptor).and_then(|file| {
+        file.write_direct_at(0, bytes)?;
+        file.sync_data()
+    });
+    // A network file system would keep a removed file that is still open under another name.
+    drop(created);
+    let linked = written.map_err(io::Error::other).and_then(|()| std::fs::hard_link(&staging, path));
+    let _listings_skip_it = files.remove(&staging);
+    linked
 }
 
 /// Returns the `limit` smallest wanted names under `start`, relative to `root`. Invalid UTF-8 is replaced.
@@ -140,6 +181,10 @@ impl Backend for Dir {
         Box::pin(async move {
             let path = self.object_path(name)?;
             self.check_mount().await?;
+            if self.try_link_direct(&path, &bytes).await {
+                self.sync_parent(name).await?;
+                return self.check_mount().await.map(|()| Put::Created);
+            }
             let put = match self.store.put_opts(&path, PutPayload::from(bytes), PutMode::Create.into()).await {
                 Ok(_) => Put::Created,
                 Err(StoreError::AlreadyExists { .. }) => {
@@ -222,4 +267,64 @@ impl Backend for Dir {
 
 fn dir_error(site: &str, cause: impl Error + Send + Sync + 'static) -> SiteError {
     SiteError::Dir { site: site.to_owned(), cause: Box::new(cause) }
+}
+
+#[cfg(test)]
+mod tests {
+    use parking_lot::Mutex;
+    use runtime::buffers::Buffer;
+    use runtime::{FileHook, FileOperation};
+
+    use super::*;
+
+    /// Records the syncs that do not go through the library, and fails those of files if `fails`.
+    #[derive(Debug, Default)]
+    struct Syncs {
+        seen: Mutex<Vec<FileOperation>>,
+        fails: bool,
+    }
+
+    impl FileHook for Syncs {
+        fn before(&self, operation: FileOperation, _: &Path) -> io::Result<()> {
+            if matches!(operation, FileOperation::Sync | FileOperation::SyncDir) {
+                self.seen.lock().push(operation);
+            }
+            if self.fails && operation == FileOperation::Sync { Err(io::Error::other("injected")) } else { Ok(()) }
+        }
+    }
+
+    fn open(path: &Path, syncs: &Arc<Syncs>) -> Dir {
+        Dir { files: Files::with_hook(Arc::<Syncs>::clone(syncs)), ..Dir::open(path).unwrap() }
+    }
+
+    fn large(byte: u8) -> Bytes {
+        Buffer::copy_from_slice(&vec![byte; DIRECT_LENGTH_MIN + 100]).freeze()
+    }
+
+    #[tokio::test]
+    async fn large_object_is_synced_and_never_replaced() {
+        let directory = tempfile::tempdir().unwrap();
+        let syncs = Arc::new(Syncs::default());
+        let dir = open(directory.path(), &syncs);
+        // The first object needs a new directory, which the library creates.
+        assert_eq!(dir.put_new("objects/a", large(1)).await.unwrap(), Put::Created);
+        assert_eq!(dir.put_new("objects/b", large(2)).await.unwrap(), Put::Created);
+        assert_eq!(*syncs.seen.lock(), [FileOperation::Sync, FileOperation::SyncDir]);
+        assert_eq!(dir.put_new("objects/b", large(3)).await.unwrap(), Put::AlreadyExists);
+        assert!(dir.get("objects/b").await.unwrap() == large(2));
+
+        let (files, objects) = (Files::real(), directory.path().join("objects"));
+        assert_eq!(files.list(&objects).unwrap().len(), 2);
+        assert_eq!(files.mode(&objects.join("a")).unwrap(), files.mode(&objects.join("b")).unwrap());
+    }
+
+    #[tokio::test]
+    async fn failed_direct_write_is_not_linked_but_repeated() {
+        let directory = tempfile::tempdir().unwrap();
+        let dir = open(directory.path(), &Arc::new(Syncs { fails: true, ..Syncs::default() }));
+        assert!(!dir.try_link_direct(&dir.object_path("a").unwrap(), &large(1)).await);
+        assert!(Files::real().list(directory.path()).unwrap().is_empty());
+        assert_eq!(dir.put_new("a", large(1)).await.unwrap(), Put::Created);
+        assert!(dir.get("a").await.unwrap() == large(1));
+    }
 }
