@@ -43,12 +43,17 @@ pub(crate) fn of_nodes(status: &v1::ClusterStatus, is_current: bool) -> Vec<v1::
 }
 
 /// Returns an alert for each node whose state differs from that of another.
-pub(crate) fn of_divergence(nodes: &[v1::NodeStatus], suspects: &BTreeMap<NodeId, Divergence>) -> Vec<v1::Alert> {
+pub(crate) fn of_divergence(
+    nodes: &[v1::NodeStatus],
+    pools: &[v1::Pool],
+    suspects: &BTreeMap<NodeId, Divergence>,
+) -> Vec<v1::Alert> {
     let alert = |status: &v1::NodeStatus| {
         let node = name(status);
         if suspects.get(&node_id(status))?.is_outvoted {
             let summary = text!("The metadata of node {} has diverged from that of the majority.", Span::node(node));
-            return Some(AlertCode::NodeDiverged.alert(node, summary));
+            let join = needs_replacement(status, nodes, pools).then(Remedy::join_node);
+            return Some(AlertCode::NodeDiverged.alert(node, summary).preferring(join));
         }
         let summary =
             text!("The metadata of node {} differs from that of others, and there is no majority.", Span::node(node));
@@ -60,6 +65,11 @@ pub(crate) fn of_divergence(nodes: &[v1::NodeStatus], suspects: &BTreeMap<NodeId
         Some(AlertCode::NodeDiverged.alert(node, summary).with_remedies(remedies))
     };
     nodes.iter().filter_map(alert).collect()
+}
+
+/// Returns whether the removal of a node would be refused, because the others are too few for its replicas.
+fn needs_replacement(node: &v1::NodeStatus, nodes: &[v1::NodeStatus], pools: &[v1::Pool]) -> bool {
+    !node.unused && pools.iter().any(|pool| pool.replicas as usize >= nodes.len())
 }
 
 fn name(status: &v1::NodeStatus) -> &str {
@@ -130,9 +140,8 @@ fn outage(cluster: &v1::ClusterStatus, status: &v1::NodeStatus, has_quorum: bool
     let mut remedies = vec![Remedy::start_node(node)];
     // A removal needs a quorum, and enough other nodes for the replicas.
     if has_quorum {
-        let is_needed =
-            !status.unused && cluster.pools.iter().any(|pool| pool.replicas as usize >= cluster.nodes.len());
-        remedies.extend(is_needed.then(|| Remedy::join_replacement(node)));
+        remedies
+            .extend(needs_replacement(status, &cluster.nodes, &cluster.pools).then(|| Remedy::join_replacement(node)));
         remedies.push(Remedy::remove_node(node));
     }
     let summary = text!("Node {} is unreachable{}.", Span::node(node), duration);
@@ -392,9 +401,9 @@ mod tests {
     fn divergence_asks_to_start_nodes_only_if_some_are_down() {
         let mut nodes = healthy().nodes;
         let suspects = BTreeMap::from([(NodeId(0), Divergence { is_outvoted: false, passes: 0 })]);
-        assert_eq!(of_divergence(&nodes, &suspects)[0].typed_remedies(), [Remedy::choose_metadata()]);
+        assert_eq!(of_divergence(&nodes, &[], &suspects)[0].typed_remedies(), [Remedy::choose_metadata()]);
         nodes[2].reachable = false;
-        assert_eq!(of_divergence(&nodes, &suspects)[0].typed_remedies(), [Remedy::start_node("c")]);
+        assert_eq!(of_divergence(&nodes, &[], &suspects)[0].typed_remedies(), [Remedy::start_node("c")]);
     }
 
     #[test]

@@ -207,7 +207,7 @@ pub async fn cluster_status(survey: &Survey, identity: &Identity, scope: Scope) 
             discount_unneeded_damage(&view, node)?;
         }
         status.alerts = alerts::of_nodes(&status, is_current);
-        status.alerts.extend(alerts::of_divergence(&status.nodes, &divergent));
+        status.alerts.extend(alerts::of_divergence(&status.nodes, &status.pools, &divergent));
         status.alerts.extend(v1::Alert::of_check("placement rules", crate::rules::alerts(&view)));
         status.alerts.extend(v1::Alert::of_check("holds", control::hold::alerts(&view)));
         crate::health::assess(&mut status, &view)?;

@@ -39,10 +39,11 @@ pub fn alerts(view: &View) -> Result<Vec<v1::Alert>> {
     let alert = |rule: v1::PlacementRule| {
         let path = display_name(&rule.path, &rule.former_path);
         let summary = text!("The placement rule of {} is not met: {}.", Span::path(&path), Span::detail(&rule.problem));
+        let class = rule.constraint.and_then(|constraint| constraint.disk_class).map(Remedy::add_disk_of_class);
         let deletion = (!rule.path.is_empty()).then(|| Remedy::delete_placement_rule(&path));
         AlertCode::PlacementUnmet
             .alert(&path, summary)
-            .with_remedies(std::iter::once(Remedy::add_matching_nodes()).chain(deletion))
+            .with_remedies(std::iter::once(Remedy::add_matching_nodes()).chain(class).chain(deletion))
     };
     Ok(Report::read(view)?.rules()?.into_iter().filter(|rule| !rule.problem.is_empty()).map(alert).collect())
 }

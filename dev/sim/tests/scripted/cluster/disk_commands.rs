@@ -86,7 +86,7 @@ fn rules_and_small_files_use_ssds_and_a_wrong_class_stops_no_write() {
         cli.ok("fs put DIR/vms /vms/third");
         assert_eq!(disk(&cli, "n3/fast")["class"], "hdd");
         assert_eq!(cli.json("placement list")["state"], "not met");
-        cli.run("status").assert_stdout("holdfast disk add --class");
+        cli.run("status").assert_stdout("holdfast disk add DIR --class ssd");
         assert_reads(&cli, "vms");
     });
 }
