@@ -218,9 +218,10 @@ fn jobs(operations: &mut Vec<Operation>) {
     ];
     operations.extend(steps.map(Operation::Job));
     let job = start_job(operations, policy);
-    let reason = "the site is full".to_owned();
+    let reason =
+        types::problem::Text::from("the site is full").remedy(types::problem::Remedy::list_jobs()).or_code("site_full");
     operations.push(Operation::Job(JobOperation::Fail { job, fence: Fence(4), reason }));
-    operations.push(Operation::Job(JobOperation::Abandon { job, fence: Fence(4), reason: "fenced".to_owned() }));
+    operations.push(Operation::Job(JobOperation::Abandon { job, fence: Fence(4), reason: "fenced".into() }));
     let job = start_job(operations, policy);
     operations.push(Operation::Job(JobOperation::Renew { job, fence: Fence(5), takes_snapshot: true }));
     operations.push(Operation::Job(JobOperation::Cancel { job }));
@@ -259,7 +260,7 @@ fn removals(operations: &mut Vec<Operation>) {
     let hourly = SnapshotSchedule { name: "hourly".to_owned(), ..SnapshotSchedule::default() };
     operations.push(Operation::Schedule(ScheduleOperation::Create(hourly)));
     let schedule = ScheduleId(last(operations));
-    let run = ScheduledRun::Rejected { reason: "no space".to_owned() };
+    let run = ScheduledRun::Rejected { reason: "no space".to_owned().into() };
     operations.push(Operation::Schedule(ScheduleOperation::Run { schedule, version: 1, at: TIME, run }));
     operations.push(Operation::Register(Registration::DeletePolicy { policy }));
     operations.push(Operation::Register(Registration::StartNode {

@@ -479,9 +479,9 @@ fn obstacles_are_reported_and_recovery_brings_shares_back() {
     cli.ok(CREATE_SHARE);
     let alert = webhook.wait_for("firing", "smb_unavailable office");
     let has_problem = |text: &str| cli.json("export show office")["smb_problem"].to_string().contains(text);
-    eventually(&alert.to_string(), || has_problem("systemctl disable --now smbd"));
+    eventually(&alert.to_string(), || has_problem("own smbd service"));
     let advised = alert["remedy"].as_str().unwrap().split('`').find_map(|quoted| quoted.strip_prefix("holdfast "));
-    cli.exits(0, advised.unwrap()).assert_stdout("systemctl disable --now smbd");
+    cli.exits(0, advised.unwrap()).assert_stdout("own smbd service");
     drop(other_smbd);
     let dir = lost.dir().to_owned();
     let ann = Share { dir: &dir, address: ADDRESS, name: "office", login: ANN };

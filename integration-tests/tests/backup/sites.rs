@@ -189,16 +189,16 @@ fn mistakes_are_reported_with_node_and_cause() {
     let add = format!("{ADD} {site}");
     fixture.cli.fails(&add.replace("--allow-http", ""), "--allow-http");
     fixture.cli.fails(&format!("{add} --storage-class DEEP_ARCHIVE"), "lifecycle rule");
-    fixture.cli.fails(&format!("{add} --storage-class TEPID"), "node 1").assert_stderr("--storage-class");
-    fixture.cli.fails(&add.replace("backups", "absent"), "node 1").assert_stderr("NoSuchBucket");
+    fixture.cli.fails(&format!("{add} --storage-class TEPID"), "node n1").assert_stderr("--storage-class");
+    fixture.cli.fails(&add.replace("backups", "absent"), "node n1").assert_stderr("NoSuchBucket");
     fixture
         .cli
-        .fails(&add.replace(&proxy.endpoint(), "http://127.0.0.1:1"), "node 1")
+        .fails(&add.replace(&proxy.endpoint(), "http://127.0.0.1:1"), "node n1")
         .assert_stderr("Connection refused");
     fixture.log_in(&[]);
-    fixture.cli.fails(&add, "node 1").assert_stderr("no credentials").assert_stderr("AWS_ACCESS_KEY_ID");
+    fixture.cli.fails(&add, "node n1").assert_stderr("no credentials").assert_stderr("AWS_ACCESS_KEY_ID");
     fixture.log_in(&[store.variables[0].clone(), ("AWS_SECRET_ACCESS_KEY", "wrong-secret".into())]);
-    fixture.cli.fails(&add, "node 1").assert_stderr("SignatureDoesNotMatch");
+    fixture.cli.fails(&add, "node n1").assert_stderr("SignatureDoesNotMatch");
     fixture.assert_confined("wrong-secret", 0);
 
     fixture.log_in(&store.variables);
@@ -206,14 +206,14 @@ fn mistakes_are_reported_with_node_and_cause() {
     proxy.set(|request| {
         if is_data_upload(request) { Action::Reply(Response::error(403, "AccessDenied")) } else { Action::Forward }
     });
-    fixture.cli.fails("backup run daily", "node 1").assert_stderr("AccessDenied");
+    fixture.cli.fails("backup run daily", "node n1").assert_stderr("AccessDenied");
     assert!(proxy.take_requests().into_iter().filter(is_data_upload).count() <= 6);
     proxy.set(|request| {
         if is_data_upload(request) { Action::Reply(Response::error(403, "QuotaExceeded")) } else { Action::Forward }
     });
     fixture.cli.fails("backup run daily", "is full");
     proxy.set(|_| Action::Reply(Response::error(403, "InvalidAccessKeyId")));
-    fixture.cli.fails("backup run daily", "node 1").assert_stderr("InvalidAccessKeyId");
+    fixture.cli.fails("backup run daily", "node n1").assert_stderr("InvalidAccessKeyId");
 }
 
 #[test]
@@ -251,7 +251,7 @@ fn least_privilege_credentials_rotate_during_a_job_and_reach_a_node_that_was_dow
     fixture.restores("--kit DIR/kit");
 
     store.mc("admin user remove store new-user");
-    fixture.cli.fails("backup run daily", "node 1").assert_stderr("; node ").assert_stderr("InvalidAccessKeyId");
+    fixture.cli.fails("backup run daily", "node n1").assert_stderr("; node ").assert_stderr("InvalidAccessKeyId");
     // This comes last, because a killed node may keep replaced credentials for 20 s.
     fixture.assert_confined(&old[1].1, 0);
 }
@@ -309,7 +309,7 @@ fn kit_remembers_a_private_ca_but_not_the_proxy() {
     let site = format!("{} --endpoint {} --proxy {login}", store.url(""), store.endpoint);
     fixture.cli.fails(&format!("{ADD} {site}"), "certificate").assert_stderr("--ca-file");
     fixture.protect(&format!("{site} --ca-file {}", store.ca_file()));
-    fixture.cli.fails(&format!("site update cloud --proxy {}", proxy.endpoint()), "password in --proxy");
+    fixture.cli.fails(&format!("site update cloud --proxy {}", proxy.endpoint()), "password of the --proxy");
     fixture.cli.ok("site update cloud");
     proxy.take_requests();
     fixture.cli.ok("backup run daily");
@@ -397,7 +397,7 @@ fn locked_bucket_that_accepts_only_content_md5() {
     });
     let site = site_at(&store, &proxy.endpoint()).replace("backups", "locked");
     for checksum in ["crc64nvme", "sha256", "none"] {
-        fixture.cli.fails(&format!("{ADD} {site} --checksum {checksum}"), "try --checksum md5");
+        fixture.cli.fails(&format!("{ADD} {site} --checksum {checksum}"), "`--checksum md5`");
     }
     fixture.protect(&format!("{site} --checksum md5 --storage-class REDUCED_REDUNDANCY"));
     assert_eq!(fixture.probed(), [true, true, true]);
@@ -413,7 +413,7 @@ fn locked_bucket_that_accepts_only_content_md5() {
     fixture.cluster.destroy().unwrap();
     let replacement = Cluster::formed(1).unwrap();
     let cli = replacement.cli(1).with_variables(&store.variables).in_dir(fixture.cluster.dir());
-    cli.fails("cluster recover --kit DIR/kit --checksum sha256", "try --checksum md5");
+    cli.fails("cluster recover --kit DIR/kit --checksum sha256", "`--checksum md5`");
     // Without the kit's setting, the saved configuration supplies it.
     cli.ok("cluster recover --kit DIR/kit --checksum=");
     cli.ok("fs put DIR/passphrase /tree/new");

@@ -14,7 +14,7 @@ from pathlib import Path
 from grpc_tools import protoc
 root, address, cluster, holdfast = sys.argv[1:]
 include = Path(protoc.__file__).parent / "_proto"
-protos = [f"{root}/proto/holdfast/v1/{name}.proto" for name in ("files", "types")]
+protos = [f"{root}/proto/holdfast/v1/{name}.proto" for name in ("files", "problems", "types")]
 assert protoc.main(["protoc", f"-I{root}/proto", f"-I{include}", "--python_out=.", "--grpc_python_out=.", *protos]) == 0
 sys.path[:0] = [".", f"{root}/examples"]
 import grpc, files as example

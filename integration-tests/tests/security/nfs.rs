@@ -49,7 +49,7 @@ fn nfs_needs_an_export_that_enables_it_and_a_privileged_port() {
     cli.ok("export update home --no-nfs");
     assert_refused(&attacker, "not served over NFS");
     assert_refused(&root, "not served over NFS");
-    cli.fails("export update home --insecure", "requires `nfs`");
+    cli.fails("export update home --insecure", "requires --nfs");
 
     cli.ok("export update home --nfs");
     assert_refused(&attacker, "source port is not privileged");

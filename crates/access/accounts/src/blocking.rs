@@ -3,11 +3,12 @@
 
 use cluster::accounts::actor_filter;
 use namespace::SessionState;
-use types::{Action, BlockedUser, Blocklist, Credentials, Principal, RecordUpdate, User, UserRole};
+use types::problem::{Problem, Remedy, Span};
+use types::{Action, BlockedUser, Blocklist, Credentials, Principal, RecordUpdate, User, UserRole, text};
 
 use super::account::Account;
 use super::catalog::{Catalog, unknown};
-use super::plan::invalid;
+use super::plan::{invalid, refused};
 use crate::Result;
 
 /// Returns whether a session belongs to a mount with an admin's rights. Such a mount needs no export, and without one
@@ -30,10 +31,14 @@ impl Catalog {
         let Some(uid) = filter.uid.filter(|uid| ![0, Credentials::NOBODY.uid].contains(uid)) else {
             return match self.role(name) {
                 Some(_) => Ok(BlockedUser { name: name.to_owned(), uid: None, since: self.now }),
-                None if filter.uid.is_some() => Err(invalid(format!(
-                    "user {name} is shared by all hosts, and cannot be blocked: block the host's certificate, or use \
-                     `holdfast export update EXPORT --block ADDRESS`"
-                ))),
+                None if filter.uid.is_some() => Err(refused(
+                    text!(
+                        "user {} is shared by all hosts, and cannot be blocked: block the host's \
+             certificate, or its address",
+                        Span::user(name)
+                    )
+                    .remedy(Remedy::block_host()),
+                )),
                 None => Err(self.directory.require_uid(name).err().unwrap_or_else(|| unknown("user", name)).into()),
             };
         };
@@ -67,9 +72,7 @@ impl Catalog {
                 && !self.blocklist.has_name(&account.name)
         };
         if self.accounts.values().filter(is_usable).map(|account| account.name.as_str()).eq([name]) {
-            return Err(invalid(format!(
-                "user {name} is the last admin: first create another with `holdfast user create NAME --role admin`"
-            )));
+            return Err(refused(text!("user {} is the last admin", Span::user(name)).remedy(Remedy::create_admin())));
         }
         Ok(())
     }
@@ -105,30 +108,37 @@ impl Catalog {
     }
 
     /// Returns a warning for each way in which a blocked user may still reach files, with the command that closes it.
-    pub fn limits_of_block(&self, user: &BlockedUser, has_nfs: bool, admin_mounts: &[SessionState]) -> Vec<String> {
+    pub fn limits_of_block(&self, user: &BlockedUser, has_nfs: bool, admin_mounts: &[SessionState]) -> Vec<Problem> {
         let name = &user.name;
         let mut warnings = Vec::new();
         if self.active_role(name).is_some_and(|user| user.role == UserRole::Admin) {
-            warnings.push(format!(
-                "what {name} has created as an admin stays valid: see `holdfast user access {name}`, and end it with \
-                 `holdfast user revoke {name} --cascade`"
-            ));
+            let text = text!("what {} has created as an admin stays valid", Span::user(name));
+            warnings.push(text.remedy(Remedy::show_user_access(name)).remedy(Remedy::revoke_with_creations(name)));
         }
         let mut others = self.active_roles().filter(|other| other.name != *name).map(|other| &other.value);
         let has_unpinned = others.any(|other| other.role == UserRole::Client && other.run_as.is_none());
         if user.uid.is_some() && (has_nfs || has_unpinned) {
-            warnings.push(format!(
-                "a host with NFS, or with a certificate without --run-as, can assert another UID: if {name} controls one, \
-                 also run `holdfast export update EXPORT --block ADDRESS`"
-            ));
+            let text = text!(
+                "a host with NFS, or with a certificate without {}, can assert another UID: block \
+             any that {} controls",
+                Span::setting("run-as"),
+                Span::user(name)
+            );
+            warnings.push(text.remedy(Remedy::block_host()));
         }
         if let (Some(_), [first, others @ ..]) = (user.uid, admin_mounts) {
             let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
-            warnings.push(format!(
-                "an admin's mount without --export ignores blocks: if {name} can use {:?}{more}, unmount it, or mount it \
-                 with --export",
-                first.label
-            ));
+            let label = format!("{:?}{more}", first.label);
+            warnings.push(
+                text!(
+                    "an admin's mount without {} ignores blocks: if {} can use {}, unmount it, or mount \
+             an export instead",
+                    Span::setting("export"),
+                    Span::user(name),
+                    label
+                )
+                .into(),
+            );
         }
         warnings
     }

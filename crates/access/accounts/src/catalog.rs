@@ -7,15 +7,16 @@ use std::sync::Arc;
 use cluster::ReplicatedState;
 use import::FirstId;
 use namespace::{StoreError, View};
+use types::problem::{Remedy, Span};
 use types::{
     AccountHistory, AccountsVersion, Blocklist, Condition, Directory, FormerId, LocalGroup, LocalUser, RecordUpdate,
-    Stored, Timestamp, UnknownAccount, User,
+    Stored, Timestamp, UnknownAccount, User, text,
 };
 
 use super::account::{Account, by_name};
 use super::history::Recalled;
 use super::ids::NextUid;
-use super::plan::invalid;
+use super::plan::refused;
 use crate::Result;
 
 /// Identifies an account that exists.
@@ -117,8 +118,8 @@ impl Catalog {
     /// Like [`Self::find`], but fails for an account of the domain, which cannot be changed here.
     pub fn local(&self, name: &str) -> Result<&Account> {
         let Who::Local(account) = self.find(name)? else {
-            let text = format!("user {name:?} belongs to the domain: change it there, and run `holdfast smb refresh`");
-            return Err(invalid(text));
+            let text = text!("user \"{}\" belongs to the domain: change it there", Span::user(name));
+            return Err(refused(text.remedy(Remedy::refresh_domain())));
         };
         Ok(account)
     }
@@ -126,8 +127,10 @@ impl Catalog {
     /// Returns the identity of a local account.
     pub fn identity(&self, name: &str) -> Result<&Stored<LocalUser>> {
         let Account { name, identity, .. } = self.local(name)?;
-        let advice = || format!("user {name:?} has a role but no UID: give it one with `holdfast user create {name}`");
-        identity.as_ref().ok_or_else(|| invalid(advice()))
+        let advice = || {
+            text!("user \"{}\" has a role but no UID: give it one", Span::user(name)).remedy(Remedy::create_user(name))
+        };
+        identity.as_ref().ok_or_else(|| refused(advice()))
     }
 }
 

@@ -7,7 +7,7 @@ use control::{By, State, StateError};
 use namespace::{StoreError, View};
 use service::principal;
 use tonic::Request;
-use types::problem::Span;
+use types::problem::{Problem, Remedy, Span, Text};
 use types::{
     Action, AuditRecord, Condition, ErrorKind, Export, Lin, LocalUser, Principal, RecordUpdate, Stored, User, UserRole,
     text,
@@ -19,7 +19,7 @@ use super::access::item;
 use super::account::Account;
 use super::blocking::is_admin_mount;
 use super::catalog::{Catalog, Who};
-use super::plan::invalid;
+use super::plan::refused;
 use crate::users::{Creation, acting_admins, caller, new_user, password_owner, user_name};
 use crate::{AccountContext, Result, passwords, roles};
 
@@ -111,10 +111,13 @@ impl<'a> Editor<'a> {
         warn_if_shadowed("user", &request.name, former.as_deref());
         let namesake = catalog.active_role(&request.name).filter(|user| user.role != UserRole::Client);
         if let Some(User { name, role, .. }) = namesake {
-            wire::warning::add(&format!(
-                "user {name} already had the role {role}, and keeps its console password until `holdfast user passwd`: if that \
-                 is another person, delete both with `holdfast user delete {name}`, and create them again under different names"
-            ));
+            let text = text!(
+                "user {} already had the role {}, and keeps its console password: if that is another \
+             person, delete both, and create them again under different names",
+                Span::user(name),
+                Span::value(role)
+            );
+            wire::warning::add(text.remedy(Remedy::set_user_password(name)).remedy(Remedy::delete_user(name)));
         }
         Ok(())
     }
@@ -129,7 +132,7 @@ impl<'a> Editor<'a> {
             return Ok(None);
         }
         if request.role == UserRole::Client.number() {
-            return Err(invalid("a client needs a certificate: use `holdfast user create --role client`"));
+            return Err(refused(Text::from("a client needs a certificate").remedy(Remedy::create_client())));
         }
         let now = self.context.now();
         let request = v1::CreateUserRequest { name: request.name.clone(), role: request.role, ..Default::default() };
@@ -211,17 +214,19 @@ impl<'a> Editor<'a> {
         let certified = roles.filter(|user| user.value.certified_by.iter().any(|admin| admin == name));
         let others = Vec::from_iter(certified.map(|user| user.name.as_str()));
         if !others.is_empty() {
-            wire::warning::add(&format!(
-                "these users were certified by {name}, and stay valid until `holdfast user revoke`: {}",
-                others.join(", ")
-            ));
+            let text = text!(
+                "these users were certified by {}, and stay valid: {}",
+                Span::user(name),
+                Text::join(others.iter().map(Span::user), ", ")
+            );
+            wire::warning::add(text.remedy(Remedy::revoke_certificates()));
         }
         self.enforce_blocks().await
     }
 
     /// Blocks a user from all files and from its role, and ends the user's connections. Returns warnings about the access that the
     /// block does not prevent.
-    pub async fn block(&self, name: &str) -> Result<Vec<String>> {
+    pub async fn block(&self, name: &str) -> Result<Vec<Problem>> {
         self.commit(|catalog| catalog.blocking(name)).await?;
         self.enforce_blocks().await?;
         let catalog = self.read().await?;
@@ -244,27 +249,26 @@ impl<'a> Editor<'a> {
         }
         let catalog = editor.read().await?;
         if catalog.accounts.get(admin).and_then(Account::uid).is_some() {
-            wire::warning::add(&match catalog.blocklist.has_name(admin) {
-                true => format!("the account {admin} is blocked until `holdfast user unblock {admin}`"),
-                false => format!(
-                    "user {admin} can still log in over SMB and use NFS: `holdfast user block {admin}` ends that"
-                ),
+            wire::warning::add(match catalog.blocklist.has_name(admin) {
+                true => text!("the account {} is blocked", Span::user(admin)).remedy(Remedy::unblock_user(admin)),
+                false => text!("user {} can still log in over SMB and use NFS", Span::user(admin))
+                    .remedy(Remedy::block_user(admin)),
             });
         }
         let was_admin = catalog.role(admin).is_some_and(|role| role.value.role == UserRole::Admin);
-        let detail = "its creator is no longer known; unless it is genuine, block it with `holdfast user block`";
+        let detail = "its creator is no longer known; unless it is genuine, block it";
         let unknown = catalog.without_history().filter(|user| cascade && was_admin && user.name != admin);
         let unknown = unknown.map(|user| item("unknown", &user.name, detail, !catalog.blocklist.has_name(&user.name)));
         Ok(catalog.changed_by(admin).into_iter().chain(unknown).collect())
     }
 
     /// Ends a block. Returns a warning if there was none.
-    pub async fn unblock(&self, name: &str) -> Result<Vec<String>> {
+    pub async fn unblock(&self, name: &str) -> Result<Vec<Problem>> {
         let before = self.read().await?;
         let was_blocked = before.without_block(name)? != before.blocklist;
         self.commit(|catalog| catalog.unblocking(name)).await?;
         self.spread_blocklist().await?;
-        Ok(Vec::from_iter((!was_blocked).then(|| format!("user {name} was not blocked"))))
+        Ok(Vec::from_iter((!was_blocked).then(|| text!("user {} was not blocked", Span::user(name)).into())))
     }
 
     /// Ends the connections of the users who have just been blocked or deleted.
@@ -411,10 +415,19 @@ fn attempts(view: &View, request: &RequestId) -> Result<Vec<AuditRecord>, StoreE
 /// `former` is the full name that it resolved to, such as `OFFICE\carol`.
 fn warn_if_shadowed(kind: &str, name: &str, former: Option<&str>) {
     if let Some(former) = former.filter(|former| former.contains('\\')) {
-        wire::warning::add(&format!(
-            "the name {name} now means the new local {kind}, and no longer {former}: if you meant the domain's {kind}, undo \
-             this with `holdfast {kind} delete {name}`"
-        ));
+        let text = text!(
+            "the name {} now means the new local {}, and no longer {}: if you meant the domain's \
+             {}, delete the new one",
+            Span::value(name),
+            Span::value(kind),
+            Span::value(former),
+            Span::value(kind)
+        );
+        wire::warning::add(text.remedy(if kind == "group" {
+            Remedy::delete_group(name)
+        } else {
+            Remedy::delete_user(name)
+        }));
     }
 }
 
@@ -433,7 +446,10 @@ mod tests {
             Ok::<_, ()>(Response::new(()))
         };
         let response = wire::warning::collect(handler).await.unwrap();
-        let warnings: Vec<_> = response.headers().values().map(|value| value.to_str().unwrap()).collect();
-        assert!(matches!(warnings[..], [warning] if warning.contains("no longer OFFICE\\carol")), "{warnings:?}");
+        let warnings = wire::warning::received(&tonic::metadata::MetadataMap::from_headers(response.headers().clone()));
+        assert!(
+            matches!(&warnings[..], [warning] if warning.to_string().contains("no longer OFFICE\\carol")),
+            "{warnings:?}"
+        );
     }
 }

@@ -125,7 +125,7 @@ impl Catalog {
             items.push(item("unblocked", name, format!("unblocked by {admin}; {state}"), is_open));
         }
         let setting =
-            |name: &str, what: &str| item("setting", name, format!("{what}; not reverted: see `holdfast audit`"), true);
+            |name: &str, what: &str| item("setting", name, format!("{what}; not reverted: see the audit log"), true);
         items.extend(changes.iter().map(|event| setting(event.action.name(), &event.resource)));
         let earlier = change_count - changes.len();
         items.extend((earlier > 0).then(|| setting("others", &format!("{earlier} earlier changes"))));
@@ -141,16 +141,16 @@ impl Catalog {
             let history = self.history(uid);
             let is_open = self.blocklist.find(Some(uid), None).is_none();
             if history.created_by.is_some_and(|admins| admins.contains(admin)) {
-                let state = if is_open { "it is still valid" } else { "it is blocked until `holdfast user unblock`" };
+                let state = if is_open { "it is still valid" } else { "it is blocked" };
                 items.push(item("created", &name, format!("created by {admin}; {state}"), is_open));
             }
             if history.password_set_by.contains(admin) {
                 let is_set = self.identity(&name).is_ok_and(|user| user.value.secret.is_some());
-                let state = if is_set { "it is still valid" } else { "it is removed: see `holdfast user passwd`" };
+                let state = if is_set { "it is still valid" } else { "it is removed: set a new one" };
                 items.push(item("set-password", &name, format!("password set by {admin}; {state}"), is_open && is_set));
             }
             if history.promoted_by.contains(admin) {
-                let detail = format!("added to groups by {admin}; check them with `holdfast user show`");
+                let detail = format!("added to groups by {admin}; check them");
                 items.push(item("promoted", &name, detail, is_open));
             }
         }

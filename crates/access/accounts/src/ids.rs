@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use types::{BUILT_IN_GROUPS, Condition, Credentials, DOMAIN_IDS, ErrorKind, FormerId, Record, RecordUpdate};
+use types::problem::{Remedy, Span};
+use types::{BUILT_IN_GROUPS, Condition, Credentials, DOMAIN_IDS, ErrorKind, FormerId, Record, RecordUpdate, text};
 use wire::v1::IdChoice;
 use wire::{ErrorCode, Failure, invalid_setting};
 
@@ -100,25 +101,35 @@ impl Wish<'_> {
         let last = former.iter().filter(|(_, former)| *former == name).map(|(id, _)| *id).max();
         let previous_owner = former.iter().find(|(id, former)| self.id == Some(*id) && *former != name);
         if let Some((id, other)) = previous_owner.filter(|_| self.choice == IdChoice::Unspecified) {
-            let message = format!(
-                "the deleted {kind} {other:?} had the ID {id}, and still has its files, permissions and audit history: choose \
-                 another ID, or add --reuse-id if {name:?} is the same {kind} under a new name"
+            let message = text!(
+                "the deleted {} \"{}\" had the ID {}, and still has its files, permissions and audit \
+             history: choose another ID, unless \"{}\" is the same {} under a new name",
+                Span::value(kind),
+                Span::value(other),
+                Span::value(id),
+                Span::value(name),
+                Span::value(kind)
             );
-            return Err(Failure::new(ErrorKind::Conflict, ErrorCode::FormerAccount, message));
+            return Err(Failure::new(ErrorKind::Conflict, ErrorCode::FormerAccount, message).remedy(Remedy::reuse_id()));
         }
         match (self.id, self.choice, last) {
-            (Some(_), IdChoice::New, _) => Err(invalid_setting("give either an ID or --new-id")),
+            (Some(_), IdChoice::New, _) => {
+                Err(wire::refused_setting(text!("give either an ID or {}", Span::setting("new-id"))))
+            }
             (Some(id), ..) | (None, IdChoice::Reuse, Some(id)) => Ok(Some(id)),
             (None, IdChoice::New, _) | (None, IdChoice::Unspecified, None) => Ok(None),
             (None, IdChoice::Reuse, None) => {
                 Err(invalid_setting(format!("no deleted {kind} had the name {name:?}, so there is no ID to reuse")))
             }
             (None, IdChoice::Unspecified, Some(id)) => {
-                let message = format!(
-                    "a deleted {kind} had the name {name:?} and the ID {id}: run `holdfast {kind} create` with --reuse-id \
-                     to take over its files and permissions, or with --new-id to start without them"
+                let message = text!(
+                    "a deleted {} had the name \"{}\" and the ID {}",
+                    Span::value(kind),
+                    Span::value(name),
+                    Span::value(id)
                 );
-                Err(Failure::new(ErrorKind::Conflict, ErrorCode::FormerAccount, message))
+                let remedies = [Remedy::reuse_id(), Remedy::use_new_id()];
+                Err(Failure::new(ErrorKind::Conflict, ErrorCode::FormerAccount, message).with_remedies(remedies))
             }
         }
     }

@@ -7,9 +7,10 @@
 use std::collections::BTreeSet;
 
 use cluster::ClusterError;
+use types::problem::{Remedy, Span, Text};
 use types::{
     ADMINISTRATORS_GID, AUTHENTICATED_GID, Action, BUILT_IN_GROUPS, Condition, Credentials, DOMAIN_IDS, DomainMember,
-    ErrorKind, FormerId, LocalGroup, LocalUser, RecordUpdate, SYSTEM_GID, Stored, USERS_GID, User,
+    ErrorKind, FormerId, LocalGroup, LocalUser, RecordUpdate, SYSTEM_GID, Stored, USERS_GID, User, text,
 };
 use wire::v1::import_accounts_response::Problem;
 use wire::{ErrorCode, Failure, invalid_setting, v1};
@@ -56,7 +57,9 @@ impl Catalog {
             self.allocate_uid(&Wish { name, id: request.uid, choice: request.id_choice() })?;
         let primary = request.primary_group.as_deref().map_or(Ok(USERS_GID), |group| self.joinable(group))?;
         if primary == ADMINISTRATORS_GID {
-            return Err(invalid("administrators cannot be a primary group: use --file-admin"));
+            return Err(refused(
+                Text::from("administrators cannot be a primary group").remedy(Remedy::make_file_admin()),
+            ));
         }
         let full_name = parse_full_name(&request.full_name)?;
         let mut user =
@@ -93,7 +96,7 @@ impl Catalog {
 
     fn check_imported(&self, mut account: v1::CreateAccountRequest, new_groups: &BTreeSet<String>) -> Result<()> {
         if account.uid.is_some() || account.role() == v1::UserRole::Client {
-            return Err(invalid("an import can neither choose a UID nor create a client: use `holdfast user create`"));
+            return Err(invalid("an import can neither choose a UID nor create a client: create that user on its own"));
         }
         if account.groups.len() > MEMBERSHIPS_MAX {
             return Err(invalid(format!("a user can be in at most {MEMBERSHIPS_MAX} groups")));
@@ -160,9 +163,9 @@ impl Catalog {
         for group in groups {
             let gid = self.joinable(group)?;
             if DOMAIN_IDS.contains(&gid) {
-                return Err(invalid(format!(
-                    "the user and the group {group:?} belong to the domain: change them there, and run `holdfast smb refresh`"
-                )));
+                let text =
+                    text!("the user and the group \"{}\" belong to the domain: change them there", Span::group(group));
+                return Err(refused(text.remedy(Remedy::refresh_domain())));
             }
             let is_built_in = [USERS_GID, ADMINISTRATORS_GID].contains(&gid);
             gids.push(if is_built_in { gid } else { self.local_group(group)?.value.gid });
@@ -204,11 +207,9 @@ impl Catalog {
         if !members.is_empty() {
             let count = members.len();
             members.truncate(QUOTED_MEMBERS_MAX);
-            let message = format!(
-                "group {name:?} has members ({count}): remove them with `holdfast group remove {name} {}`",
-                members.join(" ")
-            );
-            return Err(Failure::new(ErrorKind::Conflict, ErrorCode::InUse, message).into());
+            let message = text!("group \"{}\" has members ({}): remove them first", Span::group(name), count);
+            let remedies = members.iter().map(|member| Remedy::remove_member(name, member));
+            return Err(Failure::new(ErrorKind::Conflict, ErrorCode::InUse, message).with_remedies(remedies).into());
         }
         let update = RecordUpdate::default().delete::<LocalGroup>(name, Condition::Present);
         let update = update.put(&FormerId::group_key(*gid), &FormerId { name: name.clone() }, Condition::Any);
@@ -302,13 +303,11 @@ pub fn is_pinned(user: &User, uid: u32) -> bool {
     user.run_as.as_ref().is_some_and(|ids| ids.uid == uid)
 }
 
-/// The usual advice about the name of a deleted user or group names options that an import lacks.
+/// The remedies for the name of a deleted user or group are options that an import lacks.
 fn import_problem(error: ClusterError) -> String {
     match Failure::from(error) {
         Failure { code: ErrorCode::FormerAccount, message, .. } => {
-            let message = message.to_string();
-            let fact = message.split(':').next().unwrap_or_default();
-            format!("{fact}: create it on its own, under Users, and choose there whether it gets the former files")
+            format!("{message}: create it on its own, under Users, and choose there whether it gets the former files")
         }
         failure => failure.message.to_string(),
     }
@@ -341,4 +340,9 @@ fn exists(kind: &str, name: &str) -> ClusterError {
 
 pub fn invalid(reason: impl ToString) -> ClusterError {
     invalid_setting(reason).into()
+}
+
+/// Like [`invalid`], for a reason that has remedies.
+pub fn refused(problem: types::problem::Problem) -> ClusterError {
+    wire::refused_setting(problem).into()
 }

@@ -19,9 +19,10 @@ use serde::{Deserialize, Serialize};
 use service::admission::{current_user, denied};
 use service::{check_name, existing, principal};
 use tonic::{Request, Response, Status};
+use types::problem::{Remedy, Span};
 use types::{
     Action, Condition, Credentials, ErrorKind, Export, LocalUser, Record, RecordUpdate, Stored, Timestamp, User,
-    UserRole,
+    UserRole, text,
 };
 use wire::v1::create_user_request::End;
 use wire::v1::users_server::Users;
@@ -174,7 +175,7 @@ impl Users for AccountsService {
     ) -> RpcResult<v1::ChangeConsolePasswordResponse> {
         let context = self.0.context()?;
         let Caller::User { name, address, .. } = caller(&request) else {
-            return Err(invalid_setting("the admin socket has no password: use `holdfast user passwd NAME`").into());
+            return Err(invalid_setting("the admin socket has no password").remedy(Remedy::set_password()).into());
         };
         let v1::ChangeConsolePasswordRequest { current_password, new_password } = request.into_inner();
         let (current, new) = (current_password.into(), new_password.into());
@@ -216,8 +217,8 @@ pub(super) fn password_owner(
         return Err(invalid_setting(format!("user {name:?} is a client, which cannot sign in to the console")).into());
     }
     if !stored.value.is_active(now) {
-        let text = format!("user {name:?} has been revoked, or the account has ended: see `holdfast user show`");
-        return Err(Failure::new(ErrorKind::Conflict, ErrorCode::Revoked, text).into());
+        let text = format!("user {name:?} has been revoked, or the account has ended");
+        return Err(Failure::new(ErrorKind::Conflict, ErrorCode::Revoked, text).remedy(Remedy::show_user(name)).into());
     }
     if user_name(caller) != Some(name) {
         add_certifier(view, caller, &mut stored.value, now)?;
@@ -251,7 +252,7 @@ pub fn certifiers(view: &View, name: &str, generation: u64, now: Timestamp) -> R
         return Err(denied(format!("the account of user {name:?} has ended")));
     }
     if blocklist(view)?.has_name(name) {
-        return Err(denied(format!("user {name:?} is blocked: see `holdfast user unblock`")));
+        return Err(denied(format!("user {name:?} is blocked: another admin can unblock the user")));
     }
     admin.certified_by.push(admin.name);
     Ok(admin.certified_by)
@@ -354,10 +355,13 @@ pub(super) fn new_user(request: &v1::CreateUserRequest, now: Timestamp) -> Resul
     let role = UserRole::from_number("role", request.role)?;
     let run_as = request.run_as.as_deref().map(str::parse::<Credentials>).transpose().map_err(invalid_setting)?;
     if role == UserRole::Client && request.exports.is_empty() {
-        return Err(invalid_setting("a client needs at least one export: use --export"));
+        return Err(wire::refused_setting(text!("a client needs at least one {}", Span::setting("export"))));
     }
     if role != UserRole::Client && (!request.exports.is_empty() || run_as.is_some()) {
-        return Err(invalid_setting("only a client can be limited to exports or to a user ID: use --role client"));
+        return Err(wire::refused_setting(text!(
+            "only a user with the {} client can be limited to exports or to a user ID",
+            Span::setting("role")
+        )));
     }
     let lifetime = wire::duration("lifetime", request.lifetime)?.filter(|lifetime| lifetime.as_secs() > 0);
     let ends = match request.end {
@@ -445,8 +449,10 @@ fn renewable(view: &View, caller: &Caller, name: &str, now: Timestamp) -> Result
         return Err(Failure::new(ErrorKind::Conflict, ErrorCode::Revoked, text).into());
     }
     if stored.value.has_ended(now) {
-        let text = format!("the account of user {name:?} has ended: extend it with `holdfast user update`");
-        return Err(Failure::new(ErrorKind::Conflict, ErrorCode::AccountEnded, text).into());
+        let text = format!("the account of user {name:?} has ended");
+        return Err(Failure::new(ErrorKind::Conflict, ErrorCode::AccountEnded, text)
+            .remedy(Remedy::extend_account(name))
+            .into());
     }
     add_certifier(view, caller, &mut stored.value, now)?;
     Ok(stored)

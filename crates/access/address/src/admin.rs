@@ -9,7 +9,7 @@ use cluster::net::{Peers, Traffic};
 use cluster::{ClusterError, ReplicatedState};
 use namespace::View;
 use runtime::{Clock, blocking};
-use types::problem::{Span, Text};
+use types::problem::{Remedy, Span, Text};
 use types::{Action, Condition, ErrorKind, Export, FloatingAddress, Node, Principal, RecordUpdate, Stored, text};
 use wire::{AlertCode, ErrorCode, Failure, peer, v1};
 
@@ -106,8 +106,8 @@ impl Addresses {
             Ok::<_, ClusterError>((view.record::<FloatingAddress>(&ip.to_string())?, view.records::<Export>()?))
         };
         let (old, exports) = self.state.read(read).await?;
-        let missing = format!("address {ip} does not exist: see `holdfast address list`");
-        let old = old.ok_or_else(|| Failure::new(ErrorKind::NotFound, ErrorCode::NoRecord, missing))?.value;
+        let missing = text!("address {} does not exist", Span::address(ip)).remedy(Remedy::list_addresses());
+        let old = old.ok_or_else(|| Failure::explained(ErrorKind::NotFound, ErrorCode::NoRecord, missing))?.value;
         let new = new.unwrap_or_else(|| old.clone());
         if new != old {
             self.validate(&new, Some(ip)).await?;
@@ -149,7 +149,7 @@ impl Addresses {
         self.state.propose_for(principal, update.audited(Action::DeleteAddress, name).into()).await?;
         if !shares.is_empty() {
             let shares = shares.join(", ");
-            wire::warning::add(&format!("these SMB shares have moved to a node's own addresses: {shares}"));
+            wire::warning::add(format!("these SMB shares have moved to a node's own addresses: {shares}"));
         }
         self.wait_until(|table| !table.is_held(ip)).await
     }

@@ -10,12 +10,13 @@ use policy::{CHECKED, ExportPatch};
 use service::admission::{Admission, admit, check};
 use service::{Provider, existing, principal};
 use tonic::{Request, Response};
+use types::problem::{Remedy, Span};
 use types::{
     Action, Condition, ConditionFault, Directory, Errno, ErrorKind, Export, FileKind, Grant, Lin, Network, NewInode,
-    OperationError, Permissions, Principal, Record as _, RecordUpdate, Revision, Snapshot, Stored, Subject,
+    OperationError, Permissions, Principal, Record as _, RecordUpdate, Revision, Snapshot, Stored, Subject, text,
 };
 use wire::v1::exports_server::Exports;
-use wire::{EXPORT_HEADER, ErrorCode, Failure, InvalidMessage, Page, RpcResult, invalid_setting, v1};
+use wire::{EXPORT_HEADER, ErrorCode, Failure, InvalidMessage, Page, RpcResult, invalid_setting, refused_setting, v1};
 
 use crate::acl::{self, Acls, Walk};
 use crate::{ExportContext, Result, homes, lists};
@@ -122,7 +123,7 @@ impl Exports for ExportsService {
         context.state.propose_for(principal, update.audited(Action::DeleteExport, name).into()).await?;
         context.smb.settle().await?;
         if let Some(warning) = warning {
-            wire::warning::add(&warning);
+            wire::warning::add(warning);
         }
         Ok(Response::new(v1::DeleteExportResponse {}))
     }
@@ -273,7 +274,7 @@ impl Update {
 
 /// Fails if no home could be created in the directory `root`.
 fn check_parent_of_homes(view: &View, root: Lin) -> Result<()> {
-    homes::unfit_parent(view, root)?.map_or(Ok(()), |reason| Err(invalid_setting(reason).into()))
+    homes::unfit_parent(view, root)?.map_or(Ok(()), |reason| Err(refused_setting(reason).into()))
 }
 
 fn warn_of_idle_settings(export: &Export) {
@@ -310,8 +311,10 @@ fn pinned_credentials(view: &View, export: &str, subject: &Subject) -> Result<St
         return Ok(who.to_string());
     }
     let user = cluster::accounts::read_directory(view)?.user_name(who.uid).unwrap_or_else(|| who.uid.to_string());
-    let text = format!("user {user} may not enter export {export:?}: see `holdfast export update --allow`");
-    Err(Failure { errno: Some(Errno::EACCES), ..Failure::new(ErrorKind::Denied, ErrorCode::Denied, text) }.into())
+    let text = format!("user {user} may not enter export {export:?}");
+    Err(Failure { errno: Some(Errno::EACCES), ..Failure::new(ErrorKind::Denied, ErrorCode::Denied, text) }
+        .remedy(Remedy::allow_user())
+        .into())
 }
 
 async fn show(context: &ExportContext, name: String) -> RpcResult<v1::Export> {
@@ -322,6 +325,7 @@ async fn show(context: &ExportContext, name: String) -> RpcResult<v1::Export> {
 
 fn message(view: &View, directory: &Directory, export: Stored<Export>) -> Result<v1::Export> {
     let smb = smb::ShareStatus::read(view, &export.value)?;
+    let obstacle = homes::obstacle(view, directory, &export.value)?;
     let root = export.value.root;
     let current_path = match view.directory_path(root) {
         Err(namespace::Failure::Rejected(_)) => None,
@@ -332,7 +336,8 @@ fn message(view: &View, directory: &Directory, export: Stored<Export>) -> Result
         smb_host: smb.host.unwrap_or_default(),
         smb_node: smb.node.unwrap_or_default(),
         smb_problem: smb.problem.unwrap_or_default(),
-        smb_warning: homes::obstacle(view, directory, &export.value)?.or(smb.warning).unwrap_or_default(),
+        smb_warning: obstacle.as_ref().map(ToString::to_string).or(smb.warning).unwrap_or_default(),
+        smb_remedies: obstacle.iter().flat_map(|obstacle| &obstacle.remedies).map(Into::into).collect(),
         allow: lists::allowed(view, directory, root)?,
         has_access_list: view.access_lists()?.of(root).is_some_and(|list| list.is_enforced),
         limited_by_acl: if export.value.homes { Vec::new() } else { lists::limited_by_acl(view, directory, root)? },
@@ -367,13 +372,23 @@ fn parse_settings(message: &v1::Export) -> Result<Export, Failure> {
     }
     let export = Export::try_from(message).map_err(invalid_setting)?;
     if export.nfs && export.clients.is_empty() {
-        return Err(invalid_setting("NFS does not authenticate, so `nfs` requires the networks of its `clients`"));
+        return Err(refused_setting(text!(
+            "{} must name the networks that may use NFS, because NFS does not authenticate",
+            Span::setting("clients")
+        )));
     }
     if export.recycle_bin.is_some_and(|retention| retention.is_zero()) {
-        return Err(invalid_setting("a recycle bin must keep files for some time, such as 30d: or turn it off"));
+        return Err(refused_setting(text!(
+            "{} must keep files for some time, such as 30d, or be turned off",
+            Span::setting("recycle-bin")
+        )));
     }
     if export.insecure && !export.nfs {
-        return Err(invalid_setting("`insecure` applies only to NFS, so it requires `nfs`"));
+        return Err(refused_setting(text!(
+            "{} applies only to NFS, so it requires {}",
+            Span::setting("insecure"),
+            Span::setting("nfs")
+        )));
     }
     Ok(export)
 }

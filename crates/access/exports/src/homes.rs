@@ -1,7 +1,8 @@
 //! The checks of an export with homes. The SMB servers create them (docs/protocols/access.md#homes-and-recycle-bins).
 
 use namespace::View;
-use types::{Directory, Export, Lin, shell_word};
+use types::problem::{Problem, Remedy, Span};
+use types::{Directory, Export, Lin, text};
 
 use crate::Result;
 
@@ -9,19 +10,19 @@ use crate::Result;
 pub const HOMES_MAX: usize = 20_000;
 
 /// Returns why no home can be created in a directory, if that is so.
-pub fn unfit_parent(view: &View, root: Lin) -> Result<Option<String>> {
+pub fn unfit_parent(view: &View, root: Lin) -> Result<Option<Problem>> {
     let directory = view.attributes(root)?;
     let path = client::printable(&view.directory_path(root)?.unwrap_or_default());
-    let remedy = match directory.uid {
-        _ if smb::can_hold_homes(&directory) => return Ok(None),
-        0 => format!("run `holdfast fs acl {} --only everyone=read --only owning-group=read`", shell_word(&path)),
-        _ => "make root its owner".to_owned(),
-    };
-    Ok(Some(format!("only root may write to the parent of homes, but others can write to {path}: {remedy}")))
+    let text = text!("only root may write to the parent of homes, but others can write to {}", Span::path(&path));
+    Ok(match directory.uid {
+        _ if smb::can_hold_homes(&directory) => None,
+        0 => Some(text.remedy(Remedy::protect_parent(path))),
+        _ => Some(text!("{}: make root its owner", text).into()),
+    })
 }
 
 /// Returns what keeps a user from getting a home in an export, if anything does.
-pub fn obstacle(view: &View, accounts: &Directory, export: &Export) -> Result<Option<String>> {
+pub fn obstacle(view: &View, accounts: &Directory, export: &Export) -> Result<Option<Problem>> {
     if !export.homes || control::optional(view.attributes(export.root))?.is_none() {
         return Ok(None);
     }
@@ -33,11 +34,13 @@ pub fn obstacle(view: &View, accounts: &Directory, export: &Export) -> Result<Op
         {
             let path = client::printable(&view.directory_path(export.root)?.unwrap_or_default());
             let path = format!("{}/{name}", path.trim_end_matches('/'));
-            let (path, former) = (shell_word(&path), shell_word(&format!("{path}.former")));
-            return Ok(Some(format!(
-                "{name} is refused, because {path} has another owner: make {name} its owner or, for a new home, run \
-                 `holdfast fs mv {path} {former}`"
-            )));
+            let text = text!(
+                "{} is refused, because {} has another owner: make {} its owner, or start a new home",
+                Span::user(&name),
+                Span::path(&path),
+                Span::user(&name)
+            );
+            return Ok(Some(text.remedy(Remedy::move_aside(&path, format!("{path}.former")))));
         }
     }
     unfit_parent(view, export.root)

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use namespace::View;
 use service::{Provider, principal};
 use tonic::{Request, Response};
-use types::{Directory, Export, Grant, Trustee};
+use types::problem::{Problem, Remedy, Span, Text};
+use types::{Directory, Export, Grant, Trustee, text};
 use wire::v1::permissions_server::Permissions;
 use wire::{RpcResult, invalid_setting, v1};
 
@@ -33,7 +34,7 @@ impl Permissions for PermissionsService {
         let Plan { current, edit, summary, is_share, tree, warnings } =
             acl::read(context, move |view, directory| Plan::read(view, &directory, &request)).await?;
         for warning in &warnings {
-            wire::warning::add(warning);
+            wire::warning::add(warning.clone());
         }
         if let Some(tree) = tree.as_ref().filter(|tree| tree.usual.is_some() && tree.grants_anything()) {
             warn_about_restricted(&Box::pin(tree.preview(context)).await?);
@@ -79,7 +80,7 @@ struct Plan {
     is_share: bool,
     /// The job for the files below, if the change is recursive.
     tree: Option<EditTree>,
-    warnings: Vec<String>,
+    warnings: Vec<Problem>,
 }
 
 impl Plan {
@@ -112,16 +113,15 @@ impl Plan {
         let is_share = exports.iter().any(|export| export.value.root == root && export.value.smb_address.is_some());
         let mut warnings = lists::unlisted(view, directory, &walk.lins, &edit.grants())?;
         if current.follows_list && !edit.is_exclusive && view.access_lists()?.of(root).is_some() {
-            let warning =
-                "what this changes stops following the export's access list, so a later `--allow` will not open it";
-            warnings.push(warning.to_owned());
+            let warning = "what this changes stops following the export's access list, so a later change of that will not open it";
+            warnings.push(warning.into());
         }
         let owner = Trustee::User(current.file.uid);
         if edit.is_exclusive && current.granted(&after, owner, directory) == types::Permissions::NONE {
             warnings.push(format!(
                 "{} owns it, so keeps access and can open it again: change the owner in the console, or with `chown` on an admin's mount",
                 directory.describe(owner)
-            ));
+            ).into());
         }
         if edit.is_exclusive && current.is_directory() && !request.recursive {
             warnings.extend(lists::crossing_links(view, root)?);
@@ -159,19 +159,22 @@ fn check_removal(file: &Acls, after: &[Grant], trustee: Trustee, directory: &Dir
         return Ok(());
     }
     let who = directory.describe(trustee);
-    let message = format!(
-        "another entry would still admit {who}: name all who keep access with `holdfast fs acl --only`, or remove the entry \
-         anyway with `--force`"
-    );
-    Err(invalid_setting(message).into())
+    let problem =
+        text!("another entry would still admit {}", Span::value(who)).remedy(Remedy::name_all_who_keep_access());
+    Err(wire::refused_setting(problem.remedy(Remedy::force_permissions())).into())
 }
 
 fn warn_about_restricted(preview: &v1::PreviewAclResponse) {
     for path in preview.restricted.iter().take(NAMED_MAX) {
-        wire::warning::add(&format!("{path} is private or restricted, and gains no access without `--force`"));
+        wire::warning::add(
+            text!("{} is private or restricted, and gains no access", Span::path(path))
+                .remedy(Remedy::force_permissions()),
+        );
     }
     if preview.is_partial || preview.restricted.len() > NAMED_MAX {
-        wire::warning::add("other files may be private or restricted, and gain no access: see `holdfast fs access`");
+        wire::warning::add(
+            Text::from("other files may be private or restricted, and gain no access").remedy(Remedy::check_access()),
+        );
     }
 }
 

@@ -20,6 +20,7 @@ use cluster::accounts::blocklist;
 use namespace::{Accessor, Need, View};
 use runtime::net::PeerCredentials;
 use tonic::Request;
+use types::problem::{Problem, Remedy};
 use types::{
     Blocklist, Credentials, Errno, ErrorKind, Export, ExportTerms, Lin, OperationError, Principal, SessionId, Subject,
     Timestamp, User, UserRole,
@@ -230,7 +231,10 @@ impl Claim {
     fn check_address(&self, export: &Export) -> Result<()> {
         let refused = self.attribution.actor.origin.address.filter(|address| export.blocks(*address));
         let Some(address) = refused else { return Ok(()) };
-        Err(blocked(format!("export {:?} blocks {address}: see `holdfast export update --unblock`", export.name)))
+        Err(blocked(
+            Problem::opaque(format!("export {:?} blocks {address}", export.name))
+                .remedy(Remedy::unblock_host(&export.name)),
+        ))
     }
 
     /// Returns the principal whose open files stay accessible after their permissions have changed. It is `None` for a
@@ -270,11 +274,18 @@ impl Claim {
             return Ok(export);
         }
         let address = address.map_or_else(|| "this address".to_owned(), |address| address.to_string());
-        Err(denied(format!("export {name:?} does not admit {address}: add it with `holdfast export update --clients`")))
+        Err(denied(
+            Problem::opaque(format!("export {name:?} does not admit {address}")).remedy(Remedy::admit_host(name)),
+        ))
     }
 }
 
 impl Admission {
+    /// Returns the directory that is the root for the caller.
+    pub fn root(&self) -> Lin {
+        self.export.as_ref().map_or(Lin::ROOT, |export| export.root)
+    }
+
     fn check_certificate(&self, list: &Blocklist) -> Result<()> {
         list.find(None, self.attribution.actor.client()).map_or(Ok(()), |user| Err(blocked_user(&user.name)))
     }
@@ -294,7 +305,7 @@ impl Admission {
         let Some(subject) = &self.subject else { return Ok(()) };
         if let Some(uid) = self.retired_uid {
             let message = format!("UID {uid} is blocked, because its account is deleted or disabled in the domain");
-            return Err(blocked(message));
+            return Err(blocked(message.into()));
         }
         // Both UIDs are checked, because Samba sometimes acts as root on behalf of a user.
         let uids = [self.attribution.actor.origin.uid, Some(subject.credentials.uid)];
@@ -364,14 +375,14 @@ fn find_export(view: &View, name: &str) -> Result<Export> {
 }
 
 fn blocked_user(name: &str) -> ClusterError {
-    blocked(format!("user {name:?} is blocked: see `holdfast user unblock`"))
+    blocked(Problem::opaque(format!("user {name:?} is blocked")).remedy(Remedy::unblock_user(name)))
 }
 
-fn blocked(message: String) -> ClusterError {
-    Failure { errno: Some(Errno::EACCES), ..Failure::new(ErrorKind::Denied, ErrorCode::Blocked, message) }.into()
+fn blocked(message: Problem) -> ClusterError {
+    Failure { errno: Some(Errno::EACCES), ..Failure::explained(ErrorKind::Denied, ErrorCode::Blocked, message) }.into()
 }
 
 /// Returns a `Denied` error with this message.
-pub fn denied(message: String) -> ClusterError {
-    Failure::new(ErrorKind::Denied, ErrorCode::Denied, message).into()
+pub fn denied(message: impl Into<Problem>) -> ClusterError {
+    Failure::explained(ErrorKind::Denied, ErrorCode::Denied, message).into()
 }

@@ -37,8 +37,10 @@ impl Leases for LeasesService {
         let started = context.clock.now();
         context.require_formed().await?;
         let origin = Origin::of_request(&request);
+        let mut root = Lin::ROOT;
         let mut results = if request.get_ref().requesters.is_empty() {
             let (admission, requests) = admit_log(context, request).await?;
+            root = admission.root();
             admission.propose_all(context, requests).await?
         } else {
             let mut requests = Vec::new();
@@ -53,7 +55,7 @@ impl Leases for LeasesService {
         }
         context.io_history.record(IoKind::Commit, started, 0);
         origin.audit_changes(context.audit(), "Leases/ApplyLog", &results);
-        Ok(Response::new(v1::ApplyLogResponse { results: super::results::named_results(context, results).await }))
+        Ok(Response::new(v1::ApplyLogResponse { results: super::results::named_results(context, root, results).await }))
     }
 
     async fn poll_recalls(&self, request: Request<v1::PollRecallsRequest>) -> RpcResult<v1::PollRecallsResponse> {

@@ -157,10 +157,11 @@ impl Namespace for NamespaceService {
         if let Some(response) = super::early_ack::execute(context, &requests) {
             return Ok(Response::new(response));
         }
+        let root = admission.root();
         let results = admission.propose_all(context, requests).await?;
         context.io_history.record(IoKind::Commit, started, 0);
         origin.audit_changes(context.audit(), "Namespace/Execute", &results);
-        Ok(Response::new(v1::ExecuteResponse { results: named_results(context, results).await }))
+        Ok(Response::new(v1::ExecuteResponse { results: named_results(context, root, results).await }))
     }
 
     async fn lookup(&self, request: Request<v1::LookupRequest>) -> RpcResult<v1::LookupResponse> {

@@ -1,7 +1,9 @@
-//! Converts the state machine's results of changes into protocol messages. It knows users and groups only by their IDs,
-//! so their names are added to quota errors here.
+//! Converts the state machine's results of changes into protocol messages. It knows users, groups and directories only by their
+//! numbers, so their names are added to quota errors here.
 
-use types::{Account, Directory, OperationError, Outcome};
+use cluster::ClusterError;
+use types::problem::{Problem, Span, Text};
+use types::{Account, Lin, OperationError, Outcome};
 use wire::{Failure, v1};
 
 use crate::FileContext;
@@ -9,31 +11,58 @@ use crate::FileContext;
 /// The state machine's results of a batch of changes.
 pub type Outcomes = Vec<Result<Outcome, OperationError>>;
 
-/// Converts results into messages. In an error about an exceeded quota, the UID or GID is replaced by its name, unless
-/// the accounts cannot be read.
-pub async fn named_results(context: &FileContext, results: Outcomes) -> Vec<v1::ChangeResult> {
-    let mut directory = None;
-    if results.iter().any(|result| result.as_ref().err().and_then(quota_owner).is_some()) {
-        let state = context.state.clone();
-        directory = context.state.read_local(move |view| state.directory(&view)).await.ok();
+/// Converts results into messages. An error about an exceeded quota names its owner, unless the name cannot be read. `root` is
+/// the root of the caller's export: paths are relative to it, and a directory outside it is not named.
+pub async fn named_results(context: &FileContext, root: Lin, results: Outcomes) -> Vec<v1::ChangeResult> {
+    let mut messages = Vec::with_capacity(results.len());
+    for result in results {
+        let named = match &result {
+            Err(error @ OperationError::OverQuota { account, .. }) => {
+                Box::pin(owner(context, root, *account)).await.ok().and_then(|owner| named(error, owner))
+            }
+            _ => None,
+        };
+        messages.push(named.unwrap_or_else(|| result.into()));
     }
-    results.into_iter().map(|result| named(result, directory.as_deref())).collect()
+    messages
 }
 
-fn named(result: Result<Outcome, OperationError>, directory: Option<&Directory>) -> v1::ChangeResult {
-    if let (Err(error), Some(directory)) = (&result, directory)
-        && let Some(account) = quota_owner(error)
-    {
-        let mut failure = Failure::from(error);
-        failure.message = error.to_string().replacen(&account.to_string(), &directory.account_name(account), 1).into();
-        return v1::ChangeResult { result: Some(v1::change_result::Result::Error(failure.into())) };
-    }
-    result.into()
+fn named(error: &OperationError, owner: Text) -> Option<v1::ChangeResult> {
+    let Problem { text, remedies, .. } = error.explain_quota(owner)?;
+    let failure = Failure { message: text, remedies, ..Failure::from(error) };
+    Some(v1::ChangeResult { result: Some(v1::change_result::Result::Error(failure.into())) })
 }
 
-const fn quota_owner(error: &OperationError) -> Option<Account> {
-    match error {
-        OperationError::OverQuota { account: account @ (Account::User(_) | Account::Group(_)), .. } => Some(*account),
-        _ => None,
+async fn owner(context: &FileContext, root: Lin, account: Account) -> Result<Text, ClusterError> {
+    let state = context.state.clone();
+    let read = move |view: namespace::View| {
+        let Account::Directory(lin) = account else {
+            return Ok::<_, ClusterError>(Span::value(state.directory(&view)?.account_name(account)).into());
+        };
+        let paths = view.directory_path(root)?.zip(view.directory_path(lin)?);
+        let path = paths.and_then(|(root, directory)| path_within(&root, &directory));
+        Ok(path.map_or_else(|| "a directory that contains the export".into(), |path| Span::path(path).into()))
+    };
+    context.state.read_local(read).await
+}
+
+/// Returns the path of a directory as a client sees it whose export is at `root`, unless it is outside that.
+fn path_within(root: &[u8], directory: &[u8]) -> Option<String> {
+    let [root, directory] = [root, directory].map(|path| Vec::from_iter(types::path_components(path)));
+    let names = directory.strip_prefix(root.as_slice())?.join(&b'/');
+    Some(format!("/{}", String::from_utf8_lossy(&names).replace(char::is_control, "?")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn client_learns_no_path_outside_its_export() {
+        assert_eq!(path_within(b"/", b"/Finance").as_deref(), Some("/Finance"));
+        assert_eq!(path_within(b"/hr", b"/hr/pay/2026").as_deref(), Some("/pay/2026"));
+        assert_eq!(path_within(b"/hr", b"/hr").as_deref(), Some("/"));
+        assert_eq!(path_within(b"/hr/pay", b"/hr"), None);
+        assert_eq!(path_within(b"/hr", b"/hrx/pay"), None);
     }
 }

@@ -12,6 +12,7 @@ use control::secrets::{Distributor, SharedSecret, SiteSecrets};
 use namespace::View;
 use runtime::{Clock, Seed, blocking};
 use serde::{Deserialize, Serialize};
+use types::problem::Remedy;
 use types::{Action, Condition, ErrorKind, Export, FloatingAddress, Principal, Record, RecordUpdate, SmbDomain};
 use wire::{ErrorCode, Failure, v1};
 
@@ -46,7 +47,7 @@ impl LastDomain {
         }
         Err(format!(
             "the cluster has been a member of another domain, {} with the SID {}, and the users of this one would own its users' \
-             files: change the owners of those files, and add --replace-domain",
+             files: change the owners of those files first",
             self.realm, self.sid
         ))
     }
@@ -76,7 +77,7 @@ impl Smb {
         settings::check_share_name(&export.name).map_err(invalid)?;
         let read = move |view: View| {
             if ip != Export::OWN_ADDRESS && view.record::<FloatingAddress>(&ip.to_string())?.is_none() {
-                return Err(invalid(format!("{ip} is not a floating address: see `holdfast address create`")));
+                return Err(advised(format!("{ip} is not a floating address"), Remedy::create_address()));
             }
             status::shares(&view)
         };
@@ -109,9 +110,11 @@ impl Smb {
         let Progress::Outdated { ip, node } = self.wait_for_servers().await? else { return Ok(()) };
         let message = format!(
             "the change is saved, but the SMB server at {ip} on node {node} has not applied it, so clients keep their former \
-             rights there: the server is restarted within a minute; see `holdfast export list`"
+             rights there: the server is restarted within a minute"
         );
-        Err(Failure::new(ErrorKind::Unavailable, ErrorCode::SmbNotApplied, message).into())
+        Err(Failure::new(ErrorKind::Unavailable, ErrorCode::SmbNotApplied, message)
+            .remedy(Remedy::list_exports())
+            .into())
     }
 
     async fn wait_for_servers(&self) -> Result<Progress> {
@@ -133,8 +136,10 @@ impl Smb {
         settings::check_domain_user(&user).and(check_password(&password)).map_err(invalid)?;
         let current = self.domain().await?.realm;
         if !current.is_empty() {
-            let message = format!("the cluster is a member of {current}: run `holdfast smb leave` first");
-            return Err(Failure::new(ErrorKind::AlreadyExists, ErrorCode::RecordExists, message).into());
+            let message = format!("the cluster is a member of {current}");
+            return Err(Failure::new(ErrorKind::AlreadyExists, ErrorCode::RecordExists, message)
+                .remedy(Remedy::leave_domain())
+                .into());
         }
         let domain = Box::new(SmbDomain {
             realm: realm.to_ascii_uppercase(),
@@ -148,7 +153,7 @@ impl Smb {
         let Reply::Joined(domain, secrets) = reply.map_err(invalid)? else { return Err(invalid(UNEXPECTED)) };
         let last = self.state.read(|view| view.record::<LastDomain>(DOMAIN)).await?;
         if let Some(last) = last.filter(|_| !replace_domain) {
-            last.value.check_successor(&domain.sid).map_err(invalid)?;
+            last.value.check_successor(&domain.sid).map_err(|reason| advised(reason, Remedy::replace_domain()))?;
         }
         self.forget_accounts().await?;
         self.distributor.distribute(SharedSecret::Smb(domain.secret), secrets.into_bytes()).await?;
@@ -201,6 +206,11 @@ pub fn invalid(reason: impl ToString) -> ClusterError {
     wire::invalid_setting(reason).into()
 }
 
+/// Like [`invalid`], with a remedy.
+pub fn advised(reason: impl ToString, remedy: Remedy) -> ClusterError {
+    wire::invalid_setting(reason).remedy(remedy).into()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -209,6 +219,6 @@ mod tests {
     fn only_the_same_domain_succeeds_the_last_one() {
         let last = LastDomain { realm: "AD.EXAMPLE.ORG".to_owned(), sid: "S-1-5-21-1-2-3".to_owned() };
         assert_eq!(last.check_successor("S-1-5-21-1-2-3"), Ok(()));
-        assert!(last.check_successor("S-1-5-21-1-2-4").unwrap_err().contains("--replace-domain"));
+        assert!(last.check_successor("S-1-5-21-1-2-4").unwrap_err().contains("another domain"));
     }
 }

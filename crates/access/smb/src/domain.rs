@@ -10,6 +10,7 @@ use control::secrets::SharedSecret;
 use control::{By, State, StateError, Task};
 use namespace::View;
 use runtime::{Clock, blocking};
+use types::problem::Remedy;
 use types::{Condition, Credentials, DOMAIN_IDS, DomainAccount, FormerId, RecordUpdate, SmbDomain, Stored};
 
 use crate::admin::{Smb, invalid};
@@ -212,7 +213,7 @@ impl Smb {
 }
 
 fn domain_to_copy(view: &View) -> Result<Stored<SmbDomain>> {
-    view.record(DOMAIN)?.ok_or_else(|| invalid("the cluster is in no domain: see `holdfast smb join`"))
+    view.record(DOMAIN)?.ok_or_else(|| crate::admin::advised("the cluster is in no domain", Remedy::join_domain()))
 }
 
 /// The task that refreshes the copy. It works on the node with the lowest address that has shares, or else on the leader.

@@ -8,6 +8,7 @@ use cluster::ClusterError;
 use runtime::Clock;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot, watch};
+use types::problem::Remedy;
 use types::{Credentials, ErrorKind, Export, Name, Permissions, Protocol};
 use vfs::{Node, Relay, Requester, Vfs};
 use wire::{ErrorCode, Failure};
@@ -114,8 +115,8 @@ impl Smb {
 }
 
 fn unavailable(server: IpAddr, problem: &str) -> ClusterError {
-    let message = format!("the SMB server at {server} has failed the request: {problem}; see `holdfast export list`");
-    Failure::new(ErrorKind::Unavailable, ErrorCode::SmbNotApplied, message).into()
+    let message = format!("the SMB server at {server} has failed the request: {problem}");
+    Failure::new(ErrorKind::Unavailable, ErrorCode::SmbNotApplied, message).remedy(Remedy::list_exports()).into()
 }
 
 /// Runs [`Order::ListOpenFiles`] in the child.

@@ -220,7 +220,7 @@ impl Server {
         let mut attempts = 1;
         while blocking(connections::listeners).await.iter().any(is_rival) {
             if attempts == BIND_ATTEMPTS {
-                return Err(format!("another server has port {PORT}: run `systemctl disable --now smbd` on the node"));
+                return Err(format!("another server has port {PORT}: stop and disable the node's own smbd service"));
             }
             attempts += 1;
             clock.sleep(START_INTERVAL).await;
@@ -363,7 +363,8 @@ async fn join(mut domain: SmbDomain, user: &str, password: &str) -> Result<Reply
         found.ok_or_else(|| format!("Samba's `net` has not printed {prefix:?}"))
     };
     sandbox::write(CONFIGURATION, &settings::global_section(Some(&domain)), 0o644)?;
-    let action = format!("find a domain controller of {} (check the node's DNS server, or use --server)", domain.realm);
+    let action =
+        format!("find a domain controller of {} (check the node's DNS server, or name the server)", domain.realm);
     domain.workgroup = after(run(&action, &mut net(&["ads", "workgroup"])).await?, "Workgroup:")?;
     settings::check_workgroup(&domain.workgroup)?;
 

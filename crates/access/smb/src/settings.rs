@@ -119,7 +119,7 @@ pub fn check_user_name(name: &str) -> Result<(), Problem> {
 /// The reason why one of them is reserved.
 pub fn check_ids(Credentials { uid, gid, groups }: &Credentials) -> Result<(), Problem> {
     let is_root = *uid == 0 || *gid == 0 || groups.contains(&0);
-    require(!is_root, "an SMB user cannot have the UID or GID 0: see `--file-admin`")?;
+    require(!is_root, "an SMB user cannot have the UID or GID 0: make it an administrator of files instead")?;
     let is_reserved = *uid == Credentials::NOBODY.uid || *uid > UID_MAX || DOMAIN_IDS.contains(uid);
     require(!is_reserved, &format!("the UID {uid} is reserved: choose one below {}", DOMAIN_IDS.start()))?;
     require(*gid != u32::MAX && !groups.contains(&u32::MAX), "4294967295 is not a GID")

@@ -294,6 +294,8 @@ named_enum! {
         MoveSite = "site.move",
         /// A floating address was changed.
         UpdateAddress = "address.update",
+        /// A hold was released, so the blocks that it kept can be deleted.
+        ReleaseHold = "hold.release",
     }
 }
 

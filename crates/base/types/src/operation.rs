@@ -4,6 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::problem::Problem;
 use crate::{
     Attributes, AuditEvent, Author, Change, CommitTicket, ConsistencyCheck, Fence, Incarnation, Job, JobId, JobTotals,
     Node, NodeId, ObjectReport, Policy, PolicySpec, QuotaOperation, ReplicaOperation, ScheduleOperation, SessionId,
@@ -322,7 +323,7 @@ pub enum JobOperation {
         job: JobId,
         /// The coordinator's fencing token.
         fence: Fence,
-        reason: String,
+        reason: Problem,
     },
     /// Fails a job even if its commit is prepared, because another cluster has adopted the repository and readers will
     /// ignore that commit (docs/protocols/protection-repository.md#repository-owner). Returns [`Outcome::Job`].
@@ -330,7 +331,7 @@ pub enum JobOperation {
         job: JobId,
         /// The coordinator's fencing token.
         fence: Fence,
-        reason: String,
+        reason: Problem,
     },
     /// Cancels a job whose commit is not yet prepared. Returns [`Outcome::Job`].
     Cancel { job: JobId },

@@ -10,6 +10,7 @@ use thiserror::Error;
 use tonic::transport::{Channel, Endpoint as TonicEndpoint, Uri};
 use tower::service_fn;
 use types::ErrorKind;
+use types::problem::{Problem, Remedy};
 
 use crate::identity::is_untrusted;
 use crate::{ClientTls, Connection, ErrorCode, Failure};
@@ -63,12 +64,13 @@ pub enum ConnectError {
     #[error("invalid TLS configuration for {address}: {source}")]
     Identity { address: String, source: tonic::transport::Error },
     /// The peer's certificate is of another authority.
-    #[error(
-        "{address} belongs to a cluster with another certificate authority: check the address; if the cluster was \
-         replaced, run `holdfast cluster recover` there; if it has a new authority, get a certificate from `holdfast \
-         user renew NAME --output DIR`"
-    )]
+    #[error("{address} belongs to a cluster with another certificate authority: check the address")]
     Untrusted { address: String },
+    /// The cluster has replaced the one that this client first connected to, and reuses its IDs.
+    #[error(
+        "the cluster has been recovered from a backup since this client connected: mount it again, or repeat the command"
+    )]
+    Recovered,
     /// The peer is unreachable or failed authentication.
     #[error("cannot reach {address}: {reason}")]
     Unreachable { address: String, reason: String },
@@ -80,14 +82,22 @@ impl ConnectError {
         match self {
             Self::Address { .. } | Self::Authority { .. } | Self::Identity { .. } => ErrorKind::InvalidRequest,
             // The address may have been reassigned, and another node may answer.
-            Self::Untrusted { .. } | Self::Unreachable { .. } => ErrorKind::Unavailable,
+            Self::Untrusted { .. } | Self::Recovered | Self::Unreachable { .. } => ErrorKind::Unavailable,
         }
+    }
+
+    /// Returns the error with its remedies.
+    pub fn explain(&self) -> Problem {
+        let is_untrusted = matches!(self, Self::Untrusted { .. });
+        let remedies = is_untrusted.then(|| [Remedy::recover_cluster(), Remedy::renew_certificates()]);
+        Problem::opaque(self.to_string()).with_remedies(remedies.into_iter().flatten())
     }
 }
 
 impl From<ConnectError> for Failure {
     fn from(error: ConnectError) -> Self {
-        Self::new(error.kind(), ErrorCode::Transport, error.to_string())
+        let failure = Self::explained(error.kind(), ErrorCode::Transport, error.explain());
+        if matches!(error, ConnectError::Recovered) { failure.with(crate::failure::RECOVERED, true) } else { failure }
     }
 }
 
@@ -164,7 +174,11 @@ impl Endpoint {
         }
         // Only the innermost error explains anything: tonic's own layers say "transport error".
         let innermost = std::iter::successors(error.source(), |&cause| cause.source()).last().unwrap_or(error);
-        ConnectError::Unreachable { address: self.name(), reason: innermost.to_string() }
+        let reason = innermost.to_string();
+        if crate::identity::is_of_recovered_cluster(&reason) {
+            return ConnectError::Recovered;
+        }
+        ConnectError::Unreachable { address: self.name(), reason }
     }
 }
 

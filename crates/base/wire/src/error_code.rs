@@ -27,6 +27,14 @@ macro_rules! error_codes {
                 }
             }
 
+            /// Returns a sentence that says what the code means, unless it is a limit or of a newer release.
+            pub const fn meaning(&self) -> Option<&'static str> {
+                match self {
+                    $(Self::$variant => Some($meaning),)+
+                    Self::Limit(_) | Self::Unknown(_) => None,
+                }
+            }
+
             /// Returns the code with a name that was received or stored.
             pub fn from_name(name: &str) -> Self {
                 match name {
@@ -59,6 +67,7 @@ error_codes! {
     Stopping = "stopping", "The node is shutting down.";
     Node = "node", "A failure of a node that has no code of its own.";
     Network = "network", "A node cannot configure its network interfaces.";
+    Warning = "warning", "The request has succeeded, but has an effect that the caller may not expect.";
     DiagnosisFailed = "diagnosis_failed", "A diagnostic test failed.";
 
     // Authentication and authorization
@@ -215,7 +224,20 @@ error_codes! {
     ForeignWorker = "foreign_worker", "A worker's request names another node than the caller.";
     WorkRejected = "work_rejected", "The coordinator rejected a worker's request.";
     Site = "site", "A site failed, or cannot be used. A node has already retried it, so clients do not.";
+    SiteFull = "site_full", "The site has no space left, or is over its quota.";
+    SiteMoved = "site_moved", "The site has been moved to another place.";
+    Held = "held", "A hold keeps blocks, and pauses the work that could delete them.";
+    Unreadable = "unreadable", "The cluster cannot read the data of a file.";
+    Shrunk = "shrunk", "A backup would lack most of the files that the previous one had.";
+    Overdue = "overdue", "A scheduled run has not completed in time.";
+    Withdrawn = "withdrawn", "Access was withdrawn after the backup that is restored, and stays withdrawn.";
+    AfterTest = "after_test", "The end of a standby's test could not undo something, or has undone a block.";
+    NotPrimary = "not_primary", "The cluster's role does not accept the request.";
     TooFewSites = "too_few_sites", "The backup would have too few sites.";
+    SiteUnusable = "site_unusable", "Some nodes cannot use the site.";
+    PartialBackup = "partial_backup", "The backup lacks files that could not be read.";
+    TooFewCopies = "too_few_copies", "A run made fewer copies than its policy requires.";
+    Damaged = "damaged", "The repository is damaged, so files cannot be restored.";
     WrongKeys = "wrong_keys", "The keys do not belong to the site's repository.";
     NoRecoveryKit = "no_recovery_kit", "The site's recovery kit has not been saved.";
     NoGrant = "no_grant", "No administrator has granted the nodes the key that the job needs.";
@@ -269,11 +291,7 @@ error_codes! {
     NotTiered = "not_tiered", "Some of the data could not be tiered.";
     OtherRepository = "other_repository", "The repository at the site's URL is not the one registered in the cluster.";
     SiteInUse = "site_in_use", "Policies use the site.";
-    SiteUnusable = "site_unusable", "Some nodes cannot use the site.";
-    PartialBackup = "partial_backup", "The backup lacks files that could not be read.";
-    TooFewCopies = "too_few_copies", "A run made fewer copies than its policy requires.";
     DamageFound = "damage_found", "A check found damage.";
-    Damaged = "damaged", "Files could not be restored because the repository is damaged.";
     Archived = "archived", "Some files need objects in an offline storage class.";
 }
 

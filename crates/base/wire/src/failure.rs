@@ -11,10 +11,13 @@ use types::problem::{Problem, Remedy, Span, Text};
 use types::{Errno, ErrorKind, HeldLock, Lock, LockRange, OperationError, text};
 
 use crate::convert::Numbered;
-use crate::{ErrorCode, InvalidMessage, REQUEST_HEADER, RequestId, received_text, text_message, v1};
+use crate::identity::is_of_recovered_cluster;
+use crate::{ConnectError, ErrorCode, InvalidMessage, REQUEST_HEADER, RequestId, received_text, text_message, v1};
 
 /// The field that holds the request ID.
 const REQUEST: &str = "request";
+/// The field that marks [`ConnectError::Recovered`].
+pub(crate) const RECOVERED: &str = "recovered";
 /// The `ErrorInfo` domain.
 const DOMAIN: &str = "holdfast";
 /// The `ErrorInfo` metadata keys of the category and the POSIX error number.
@@ -55,19 +58,25 @@ impl Failure {
 
     /// Creates an error from a problem that was stored.
     pub fn from_problem(kind: ErrorKind, problem: Problem) -> Self {
-        Self::new(kind, ErrorCode::of(&problem), problem.text).with_remedies(problem.remedies)
+        Self::explained(kind, ErrorCode::of(&problem), problem)
     }
 
-    /// Adds a remedy after the present ones.
+    /// Creates an error with the text and the remedies of a problem, but with its own code.
+    pub fn explained(kind: ErrorKind, code: ErrorCode, problem: impl Into<Problem>) -> Self {
+        let Problem { text, remedies, .. } = problem.into();
+        Self { remedies, ..Self::new(kind, code, text) }
+    }
+
+    /// Adds a remedy, as [`Self::with_remedies`] does.
     #[must_use]
     pub fn remedy(self, remedy: Remedy) -> Self {
         self.with_remedies([remedy])
     }
 
-    /// Adds remedies after the present ones.
+    /// Adds the remedies that are new after the present ones, but keeps the destructive ones last.
     #[must_use]
     pub fn with_remedies(mut self, remedies: impl IntoIterator<Item = Remedy>) -> Self {
-        self.remedies.extend(remedies);
+        Remedy::merge(&mut self.remedies, remedies);
         self
     }
 
@@ -85,8 +94,8 @@ impl Failure {
     /// Returns the error without paths, opaque details and fields, for a caller who may not see the names of files.
     #[must_use]
     pub fn for_viewer(&self) -> Self {
-        let shown = Self::new(self.kind, self.code.clone(), self.message.for_viewer())
-            .with_remedies(self.remedies.iter().map(Remedy::for_viewer));
+        let problem = self.code.problem(self.message.clone()).with_remedies(self.remedies.clone());
+        let shown = Self::from_problem(self.kind, ErrorCode::redacted(&problem));
         let fields = self.request().map(|request| (REQUEST.to_owned(), request.to_owned())).into_iter().collect();
         Self { fields, errno: self.errno, ..shown }
     }
@@ -109,6 +118,11 @@ impl Failure {
         self.request().filter(|_| is_server_side).map(|request| format!(" (request {request})")).unwrap_or_default()
     }
 
+    /// Returns whether the client has refused a cluster that was recovered from a backup since it first connected.
+    pub fn is_of_recovered_cluster(&self) -> bool {
+        self.fields.contains_key(RECOVERED)
+    }
+
     /// Returns whether a retry, on this node or another, may succeed.
     pub const fn is_transient(&self) -> bool {
         matches!(self.kind, ErrorKind::Unavailable | ErrorKind::NotLeader)
@@ -118,6 +132,11 @@ impl Failure {
 /// Returns the `InvalidRequest` error for an invalid setting of a resource, such as a policy, export or user.
 pub fn invalid_setting(reason: impl ToString) -> Failure {
     Failure::new(ErrorKind::InvalidRequest, ErrorCode::InvalidSetting, reason.to_string())
+}
+
+/// Like [`invalid_setting`], for a reason that names its setting or has remedies.
+pub fn refused_setting(problem: impl Into<Problem>) -> Failure {
+    Failure::explained(ErrorKind::InvalidRequest, ErrorCode::InvalidSetting, problem)
 }
 
 /// The problem's text includes the ID of the request, if the error can only be diagnosed from the node logs.
@@ -134,14 +153,14 @@ impl From<types::UnknownAccount> for Failure {
             types::UnknownAccount::Name { .. } => (ErrorKind::NotFound, ErrorCode::UnknownAccount),
             types::UnknownAccount::Malformed(_) => (ErrorKind::InvalidRequest, ErrorCode::InvalidSetting),
         };
-        Self::new(kind, code, error.to_string())
+        Self::explained(kind, code, error.explain())
     }
 }
 
 impl From<&OperationError> for Failure {
     fn from(error: &OperationError) -> Self {
         let (code, fields) = details(error);
-        Self { fields, errno: error.errno(), ..Self::new(error.kind(), code, error.to_string()) }
+        Self { fields, errno: error.errno(), ..Self::explained(error.kind(), code, error.explain()) }
     }
 }
 
@@ -374,6 +393,9 @@ impl From<Status> for Failure {
                 Some(source) => format!("{}: {source}", status.message()),
                 None => status.message().to_owned(),
             };
+            if is_of_recovered_cluster(&message) {
+                return ConnectError::Recovered.into();
+            }
             let kind = if is_interrupted(&status) { ErrorKind::Unavailable } else { error_kind(status.code()) };
             Self::new(kind, ErrorCode::Transport, message)
         });
@@ -490,6 +512,20 @@ mod tests {
         status.add_header(&mut headers).unwrap();
         assert!(headers.values().map(tonic::codegen::http::HeaderValue::len).sum::<usize>() < 15 << 10);
         assert_eq!(Failure::from(status).remedies, [Remedy::remove_node("nas1")]);
+    }
+
+    #[test]
+    fn refusal_of_a_recovered_cluster_is_classified_where_it_enters() {
+        let reason = format!("unexpected error: {}", crate::identity::CLUSTER_RECOVERED);
+        assert!(Failure::from(Status::unavailable(reason)).is_of_recovered_cluster());
+        assert!(!Failure::from(Status::unavailable("connection refused")).is_of_recovered_cluster());
+    }
+
+    #[test]
+    fn viewer_gets_the_meaning_of_the_code_instead_of_an_opaque_message() {
+        let failure = Failure::from(OperationError::NoEntry { parent: Lin(1), name: "pay".to_owned() }).for_viewer();
+        assert!(failure.to_string().starts_with("The directory entry does not exist."), "{failure}");
+        assert!(!format!("{failure:?}").contains("pay"), "{failure:?}");
     }
 
     #[test]

@@ -142,9 +142,14 @@ pub(crate) fn is_untrusted(error: &(dyn std::error::Error + 'static)) -> bool {
     tls.any(|error| matches!(error, rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)))
 }
 
-/// Why a client refuses a cluster that has replaced its own. The transport passes on only the text.
-pub const CLUSTER_RECOVERED: &str =
-    "the cluster has been recovered from a backup since this client connected: mount it again, or repeat the command";
+/// The token with which the TLS verifier refuses a cluster that has replaced the client's own. The layers of the transport pass on
+/// only the text of an error, so this is a token that is never shown or reworded.
+pub(crate) const CLUSTER_RECOVERED: &str = "holdfast-cluster-recovered";
+
+/// Returns whether an error of the transport was caused by [`CLUSTER_RECOVERED`].
+pub(crate) fn is_of_recovered_cluster(transport_error: &str) -> bool {
+    transport_error.contains(CLUSTER_RECOVERED)
+}
 
 /// The standard verification, with what an [`Identity`] has learnt, and a check of its pin. A recovered cluster reuses the IDs of sessions, blocks
 /// and the newest inodes, so a client that has any of them in memory would act on the wrong ones.

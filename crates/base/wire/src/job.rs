@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use prost_types::Any;
 use thiserror::Error;
-use types::{ErrorKind, JobId, Timestamp};
+use types::problem::{Remedy, Span};
+use types::{ErrorKind, JobId, Timestamp, text};
 
 use crate::v1::JobState;
 use crate::v1::job_progress::Unit;
@@ -25,7 +26,7 @@ pub struct JobName {
 
 /// A text is not the name of a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("a job ID is a kind and a number, such as backup-7: see `holdfast job list`")]
+#[error("a job ID is a kind and a number, such as backup-7")]
 pub struct JobNameError;
 
 impl JobName {
@@ -55,8 +56,8 @@ impl JobName {
 
     /// Returns the error for a job that does not exist.
     pub fn not_found(&self) -> Failure {
-        let message = format!("job {self} does not exist: see `holdfast job list`");
-        Failure::new(ErrorKind::NotFound, ErrorCode::NoRecord, message)
+        Failure::new(ErrorKind::NotFound, ErrorCode::NoRecord, text!("job {} does not exist", Span::job(self)))
+            .remedy(Remedy::show_jobs())
     }
 }
 
@@ -75,7 +76,9 @@ impl FromStr for JobName {
 
 impl From<JobNameError> for tonic::Status {
     fn from(error: JobNameError) -> Self {
-        Failure::new(ErrorKind::InvalidRequest, ErrorCode::InvalidMessage, error.to_string()).into()
+        Failure::new(ErrorKind::InvalidRequest, ErrorCode::InvalidMessage, Span::value(error))
+            .remedy(Remedy::show_jobs())
+            .into()
     }
 }
 
@@ -111,6 +114,17 @@ impl v1::Job {
     pub fn unpack<M: JobDetails>(&self) -> Option<M> {
         let details = self.details.as_ref().filter(|details| details.type_url == M::TYPE_URL)?;
         M::decode(details.value.as_slice()).ok()
+    }
+
+    /// Returns the subject with its kind. It counts as a path unless the kind of job is known to work on something else.
+    pub fn typed_subject(&self) -> Span {
+        match self.kind.as_str() {
+            JobName::BACKUP => Span::policy(&self.subject),
+            "prune" | "verify" | "rebuild" | "move" => Span::site(&self.subject),
+            "scrub" => Span::pool(&self.subject),
+            "disk-replace" => Span::disk(&self.subject),
+            _ => Span::path(&self.subject),
+        }
     }
 
     /// Returns whether the job will do nothing more.

@@ -1,6 +1,7 @@
 //! The words in which the CLI and the console summarize status messages.
 
-use types::Health;
+use types::problem::{Problem, Remedy, Span};
+use types::{Health, text};
 
 use crate::v1::principal::Principal;
 use crate::v1::survival::Backup;
@@ -28,19 +29,25 @@ impl v1::ScheduleStatus {
 
 impl v1::SiteVerification {
     /// Describes what reading does not cover, or not soon.
-    pub fn notes(&self) -> Vec<String> {
+    pub fn notes(&self) -> Vec<Problem> {
         /// As long as the scrub of local disks takes by default.
         const PASS_DAYS: u64 = 30;
         let Self { site, archived_objects, .. } = self;
         let days = self.pass_duration.map_or(0, crate::whole_seconds).div_ceil(24 * 60 * 60);
         let slow = (days > PASS_DAYS).then(|| {
-            format!("Reading all data at {site} takes {days} days. For under {PASS_DAYS}: `holdfast repo verify {site} --every 1d --read-data 4%`")
+            text!("Reading all data at {} takes {} days.", Span::site(site), days)
+                .remedy(Remedy::verify_more_data(site))
         });
         let archived = (*archived_objects > 0).then(|| {
-            format!("Archived objects at {site}: {archived_objects}. They are not read, so the site does not allow 2+1 coding.")
+            text!(
+                "Archived objects at {}: {}. They are not read, so the site does not allow 2+1 coding.",
+                Span::site(site),
+                *archived_objects
+            )
+            .into()
         });
         let presence = (self.accepts_presence && archived.is_none())
-            .then(|| format!("The presence of the objects at {site} is accepted for 2+1 coding."));
+            .then(|| text!("The presence of the objects at {} is accepted for 2+1 coding.", Span::site(site)).into());
         [slow, archived, presence].into_iter().flatten().collect()
     }
 

@@ -3,23 +3,34 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
-use tonic::codegen::http::{HeaderValue, Response};
-use tonic::metadata::MetadataMap;
+use prost::Message as _;
+use tonic::codegen::http::Response;
+use tonic::metadata::{MetadataMap, MetadataValue};
+use types::problem::Problem;
 
-const HEADER: &str = "holdfast-warning";
-/// These keep the warnings well within the 16 KiB of metadata that clients accept.
+use crate::{ErrorCode, v1};
+
+/// Each value is an encoded [`v1::Problem`].
+const HEADER: &str = "holdfast-warning-bin";
+/// These keep the warnings within the 16 KiB of metadata that clients accept, although Base64 adds a third. The lengths are in bytes.
 const WARNINGS_MAX: usize = 16;
-const LENGTH_MAX: usize = 400;
+const TEXT_LENGTH_MAX: usize = 600;
+const TOTAL_LENGTH_MAX: usize = 8 << 10;
 
 tokio::task_local! {
-    static CURRENT: RefCell<BTreeSet<String>>;
+    static CURRENT: RefCell<BTreeSet<Problem>>;
 }
 
 /// Adds a warning to the response to the request that the current task is serving, if any.
-pub fn add(text: &str) {
-    let printable = |letter: char| if letter.is_ascii_graphic() || letter == ' ' { letter } else { '?' };
-    let text = text.chars().take(LENGTH_MAX).map(printable).collect();
-    let _outside_a_request = CURRENT.try_with(|warnings| warnings.borrow_mut().insert(text));
+pub fn add(warning: impl Into<Problem>) {
+    let warning = warning.into().or_code(ErrorCode::Warning).truncated(TEXT_LENGTH_MAX);
+    let _outside_a_request = CURRENT.try_with(|warnings| warnings.borrow_mut().insert(warning));
+}
+
+/// Removes paths and opaque details from the warnings that the current task has added so far.
+pub(crate) fn redact() {
+    let _outside_a_request =
+        CURRENT.try_with(|all| all.replace_with(|all| all.iter().map(Problem::for_viewer).collect()));
 }
 
 /// Runs the handler of a request, and attaches the warnings that it adds to its response.
@@ -27,17 +38,23 @@ pub fn collect<B, E>(
     handler: impl Future<Output = Result<Response<B>, E>>,
 ) -> impl Future<Output = Result<Response<B>, E>> {
     let attach = |mut response: Response<B>| {
-        for text in CURRENT.with(RefCell::take).into_iter().take(WARNINGS_MAX) {
-            if let Ok(value) = HeaderValue::try_from(text) {
-                response.headers_mut().append(HEADER, value);
+        let mut metadata = MetadataMap::new();
+        let mut length = 0;
+        for warning in CURRENT.with(RefCell::take).into_iter().take(WARNINGS_MAX) {
+            let encoded = v1::Problem::from(warning).encode_to_vec();
+            if length + encoded.len() <= TOTAL_LENGTH_MAX {
+                length += encoded.len();
+                metadata.append_bin(HEADER, MetadataValue::from_bytes(&encoded));
             }
         }
+        response.headers_mut().extend(metadata.into_headers());
         response
     };
     CURRENT.scope(RefCell::default(), futures::TryFutureExt::map_ok(handler, attach))
 }
 
 /// Returns the warnings in the metadata of a response.
-pub fn received(metadata: &MetadataMap) -> impl Iterator<Item = &str> {
-    metadata.get_all(HEADER).into_iter().filter_map(|value| value.to_str().ok())
+pub fn received(metadata: &MetadataMap) -> Vec<Problem> {
+    let values = metadata.get_all_bin(HEADER).into_iter().filter_map(|value| value.to_bytes().ok());
+    values.filter_map(|encoded| v1::Problem::decode(encoded).ok()).map(Problem::from).collect()
 }

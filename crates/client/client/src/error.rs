@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use thiserror::Error;
-use types::{BlockId, ErrorKind, Lin, NameError, PgId, SessionId};
+use types::problem::{Problem, Remedy};
+use types::{BlockId, ErrorKind, Lin, NameError, PgId, SessionId, text};
 use wire::{ConnectError, ErrorCode, Failure, InvalidMessage};
 
 /// The maximum number of symbolic links followed per path, as in Linux (`path_resolution(7)`).
@@ -40,10 +41,7 @@ pub enum ClientError {
     #[error("cannot {action}: no response from {endpoint} within {limit:?}")]
     Timeout { action: &'static str, endpoint: String, limit: Duration },
     /// A request to initialize or join a cluster got no response, and is not safe to retry.
-    #[error(
-        "the request to {action} may or may not have succeeded: {reason}; run `holdfast cluster status` with the \
-         same --socket to check"
-    )]
+    #[error("the request to {action} may or may not have succeeded: {reason}; check the status on the same node")]
     OutcomeUnknown {
         /// The attempted action.
         action: &'static str,
@@ -67,7 +65,7 @@ pub enum ClientError {
     #[error(transparent)]
     Path(#[from] PathError),
     /// No placement group can accept writes.
-    #[error("no placement group has a write quorum of active replicas: see `holdfast cluster status`")]
+    #[error("no placement group has a write quorum of active replicas")]
     NoPlacement,
     /// A block failed verification.
     #[error("block {block} of inode {lin} in placement group {pg} is damaged: {source}")]
@@ -145,10 +143,24 @@ impl ClientError {
         }
     }
 
+    /// Returns the error with its code, the things that it names, and its remedies.
+    pub fn explain(&self) -> Problem {
+        let problem = match self {
+            Self::Rejected { action, failure } => Problem::from(failure.clone()).context(text!("cannot {}", *action)),
+            Self::Connect { source } | Self::Untrusted { source } => source.explain(),
+            Self::OutcomeUnknown { .. } | Self::NoPlacement => {
+                Problem::opaque(self.to_string()).remedy(Remedy::show_nodes())
+            }
+            _ => Problem::opaque(self.to_string()),
+        };
+        problem.or_code(self.code())
+    }
+
     /// Returns whether a retry may succeed.
     pub(crate) fn is_transient(&self) -> bool {
         match self {
-            _ if self.is_unanswered() && self.to_string().contains(wire::CLUSTER_RECOVERED) => false,
+            Self::Connect { source: ConnectError::Recovered } => false,
+            Self::Rejected { failure, .. } if failure.is_of_recovered_cluster() => false,
             Self::Connect { source } => source.kind() == ErrorKind::Unavailable,
             // The node has already retried a site that is down.
             Self::Rejected { failure, .. } => failure.is_transient() && failure.code != ErrorCode::Site,

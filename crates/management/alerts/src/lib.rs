@@ -22,7 +22,7 @@ use namespace::View;
 use notify::{History, Notifier, Role};
 use runtime::metrics::{Family, Gauge, Labels};
 use runtime::{Clock, Metrics};
-use types::problem::{Remedy, Span, Text};
+use types::problem::{Problem, Remedy, Span, Text};
 use types::{Stored, Timestamp, User, text};
 use wire::{AlertCode, Failure, JobName, v1};
 
@@ -145,14 +145,18 @@ fn of_jobs(view: &View, now: Timestamp) -> Result<Vec<v1::Alert>, ClusterError> 
         // A partial restore has left files without their data.
         let is_partial = job.state() == v1::JobState::Partial && job.kind != JobName::RESTORE;
         let code = if is_partial { AlertCode::JobPartial } else { AlertCode::JobFailed };
-        code.alert(&job.name, format!("Job {}: {}.", job.name, job.problems.join("; "))).since(job.end_time)
+        let problems = Vec::from_iter(job.problems.iter().map(Problem::from));
+        let summary = text!("Job {}: {}.", Span::job(&job.name), Problem::join(problems.clone(), "; ").text);
+        code.alert(&job.name, summary).since(job.end_time).reporting(&problems)
     };
     Ok(jobs.iter().filter(|job| !job.problems.is_empty()).map(alert).collect())
 }
 
 fn of_tiering(view: &View) -> Result<Vec<v1::Alert>, ClusterError> {
-    let alert = |(subject, problem): (String, String)| {
-        AlertCode::TieringFailing.alert(&subject, text!("The tiering of {} fails: {}.", Span::value(&subject), problem))
+    let alert = |(subject, problem): (String, v1::Problem)| {
+        let problem = Problem::from(problem);
+        let summary = text!("The tiering of {} fails: {}.", Span::value(&subject), problem.text.clone());
+        AlertCode::TieringFailing.alert(&subject, summary).reporting(&[problem])
     };
     Ok(tiering::status(view, |_| true)?.problems.into_iter().map(alert).collect())
 }

@@ -25,6 +25,7 @@ impl Audit for AuditService {
             // Ignore a failure, because the log must stay readable when nothing can be committed, as on a full disk.
             let _pending = context.observations.flush(&context.state).await;
         }
+        let hides_names = request.extensions().get::<types::problem::HidesFileNames>().is_some();
         let v1::ListAuditRequest { before, since, page_size, page_token } = request.into_inner();
         let since = since.map(Timestamp::try_from).transpose()?;
         let page = Page::<Revision>::new(page_size, &page_token)?;
@@ -47,7 +48,7 @@ impl Audit for AuditService {
         let next_page_token = page.truncate(&mut recent, |(revision, _)| *revision);
         Ok(Response::new(v1::ListAuditResponse {
             next_page_token,
-            records: recent.into_iter().map(Into::into).collect(),
+            records: recent.into_iter().map(Into::into).map(|record| shown(record, hides_names)).collect(),
             truncated: pruned.records,
             truncated_until: pruned.until.0,
         }))
@@ -65,4 +66,13 @@ fn named_quota(event: &AuditEvent, directory: &Directory) -> Option<String> {
         _ => return None,
     };
     Some(event.resource.replacen(subject, &directory.account_name(account), 1))
+}
+
+/// Removes the names of files from the error of a record, if the caller may not see them.
+fn shown(mut record: v1::AuditRecord, hides_names: bool) -> v1::AuditRecord {
+    if let Some(error) = record.error.take_if(|_| hides_names) {
+        record.error =
+            Some(wire::Failure::try_from(error).map(|failure| failure.for_viewer().into()).unwrap_or_default());
+    }
+    record
 }

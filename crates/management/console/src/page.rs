@@ -70,7 +70,7 @@ impl Page {
     pub(crate) async fn client(&self) -> Result<Client> {
         let client = self.app.client(self.session.delegation.clone()).await?;
         let warnings = Arc::clone(&self.warnings);
-        client.on_warning(move |warning| warnings.lock().extend([" Warning: ", warning, "."]));
+        client.on_warning(move |warning| warnings.lock().push_str(&crate::problem::sentences(" Warning: ", warning)));
         Ok(client)
     }
 

@@ -72,6 +72,12 @@ fn command(remedy: &Remedy) -> Option<String> {
     }
 }
 
+/// Words a warning for a notice, which is plain text: after `label`, its text and what to do.
+pub fn sentences(label: &str, warning: &Problem) -> String {
+    let remedies = warning.remedies.iter().map(|remedy| [" ".to_owned(), remedy.description().to_string()].concat());
+    format!("{label}{}.{}", warning.to_string().trim_end_matches('.'), String::from_iter(remedies))
+}
+
 #[cfg(test)]
 mod tests {
     use types::{Timestamp, text};

@@ -66,7 +66,9 @@ impl Transport {
         let url = url.ok_or_else(|| format!("invalid URL: use {advice}"))?;
         if let Self::Email { sender, recipients } = self {
             if !url.username().is_empty() || url.password().is_some() {
-                return Err("the URL must not contain a login: use --smtp-user and --smtp-password-file".to_owned());
+                return Err(
+                    "the URL must not contain a login: give the user name and the password separately".to_owned()
+                );
             }
             if url.scheme() == PLAIN_SMTP && !secret.user.is_empty() {
                 let reason = "smtp+plain:// would send the login unencrypted: omit it, or use smtp:// or smtps://";

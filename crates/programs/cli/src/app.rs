@@ -8,12 +8,13 @@ use clap::FromArgMatches as _;
 use futures::future::LocalBoxFuture;
 use runtime::telemetry::{self, LogFormat, TelemetryOptions};
 use serde_json::json;
+use types::problem::Problem;
 use wire::ErrorCode;
 
 use crate::commands::{self, Arguments, Command};
 use crate::exit::{Exit, Signal};
 use crate::signals::Signals;
-use crate::ui::{Format, Output, print_stderr, streams};
+use crate::ui::{Format, Output, print_stderr, problem, streams, text};
 use crate::{CliError, Invocation, Result};
 
 /// Includes warnings from `site`, so that a waiting user sees that requests are being retried.
@@ -67,7 +68,7 @@ fn report(format: Format, result: Result<()>) -> Exit {
     match result {
         Ok(()) | Err(CliError::OutputClosed) => Exit::Success,
         Err(error) => {
-            print_error(format, &error.code(), &error.to_string(), error.exit());
+            print_error(format, error.explain(), error.exit());
             error.exit()
         }
     }
@@ -124,7 +125,7 @@ fn force_exit(signal: Signal) {
 fn report_parse_error(error: &clap::Error, words: &[OsString]) -> Exit {
     let wants_json = words.iter().take_while(|word| *word != "--").any(|word| word == "--json");
     if wants_json && error.use_stderr() {
-        print_error(Format::Json, &ErrorCode::Usage, error.to_string().trim_end(), Exit::Usage);
+        print_error(Format::Json, ErrorCode::Usage.problem(error.to_string().trim_end().to_owned()), Exit::Usage);
     } else if let Some(streams) = streams::simulated() {
         let text = error.to_string();
         if error.use_stderr() { streams.write_errors(text.as_bytes()) } else { streams.write_output(text.as_bytes()) }
@@ -135,11 +136,11 @@ fn report_parse_error(error: &clap::Error, words: &[OsString]) -> Exit {
     if error.use_stderr() { Exit::Usage } else { Exit::Success }
 }
 
-fn print_error(format: Format, code: &ErrorCode, message: &str, exit: Exit) {
+fn print_error(format: Format, error: Problem, exit: Exit) {
     match format {
-        Format::Text => print_stderr(format_args!("holdfast: {message}")),
+        Format::Text => print_stderr(format_args!("holdfast: {}", error.for_shell())),
         Format::Json => {
-            let error = json!({ "error": { "code": code.as_str(), "message": message, "exit": exit.code() } });
+            let error = json!({ "error": text::merged(problem::value(error), json!({ "exit": exit.code() })) });
             print_stderr(format_args!("{error}"));
         }
     }

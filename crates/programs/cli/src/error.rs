@@ -9,7 +9,8 @@ use restore::{RestoreError, TargetError};
 use runtime::FileError;
 use site::SiteError;
 use thiserror::Error;
-use types::{Epoch, ErrorKind, plural};
+use types::problem::{Problem, Span};
+use types::{Epoch, ErrorKind, plural, text};
 use wire::ErrorCode;
 
 use crate::exit::{Exit, Signal};
@@ -118,7 +119,7 @@ pub enum CliError {
     Damaged { failed: u64 },
     /// A recovery has left out files, which have already been printed.
     #[error("{advice}")]
-    IncompleteRecovery { advice: String, is_damage: bool },
+    IncompleteRecovery { advice: Problem, is_damage: bool },
     /// Some files need objects in an offline storage class, which have already been printed.
     #[error(
         "{} could not be restored because {} archived: restore again with --thaw --overwrite",
@@ -141,10 +142,10 @@ pub enum CliError {
     PartialBackup { files: u64, advice: &'static str },
     /// A run made fewer copies than its policy requires.
     #[error("the backup has only {made} of {required} copies: {reason}")]
-    TooFewCopies { made: usize, required: usize, reason: String },
+    TooFewCopies { made: usize, required: usize, reason: Problem },
     /// A job failed or was cancelled.
     #[error("job {job} {outcome}")]
-    Job { job: String, outcome: String, kind: ErrorKind },
+    Job { job: String, outcome: Problem, kind: ErrorKind },
     /// `status` found problems, which it has printed.
     #[error("attention needed: {subjects}")]
     Unhealthy { subjects: String },
@@ -202,6 +203,34 @@ impl CliError {
     /// Returns the stable error code used in JSON output.
     pub fn code(&self) -> ErrorCode {
         self.classify().1
+    }
+
+    /// Returns the error with its code, the things that it names, and its remedies.
+    pub fn explain(&self) -> Problem {
+        let problem = match self {
+            Self::Client(error) => error.explain(),
+            Self::At { path, source } => match source.as_ref() {
+                Self::Client(ClientError::Rejected { failure, .. }) => Problem::from(failure.clone()),
+                error => error.explain(),
+            }
+            .context(Span::path(path)),
+            Self::Target(error) => error.explain(),
+            Self::Repository(error) => error.explain(),
+            Self::Restore(error) => error.explain(),
+            Self::Site(error) => error.explain(),
+            Self::NewestLost { source, .. } | Self::DamagedTable { source } => {
+                Problem::opaque(self.to_string()).with_remedies(source.explain().remedies)
+            }
+            Self::IncompleteRecovery { advice, .. } => advice.clone(),
+            Self::TooFewCopies { made, required, reason } => {
+                reason.clone().context(text!("the backup has only {} of {} copies", *made, *required))
+            }
+            Self::Job { job, outcome, .. } => {
+                Problem { text: text!("job {} {}", Span::job(job), outcome.text.clone()), ..outcome.clone() }
+            }
+            _ => Problem::opaque(self.to_string()),
+        };
+        Problem { code: self.code().to_string(), ..problem }
     }
 
     fn classify(&self) -> (Exit, ErrorCode) {

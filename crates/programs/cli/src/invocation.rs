@@ -10,7 +10,7 @@ use wire::{ConnectError, Endpoint, Requester};
 
 use crate::certificate::CertificateKeeper;
 use crate::config::ClusterOptions;
-use crate::ui::{Output, notify, warn};
+use crate::ui::{Output, notify, warn_of};
 use crate::{CliError, Result};
 
 /// Time allowed for closing the session of a failed or interrupted command.
@@ -130,7 +130,7 @@ impl Invocation {
             source => source.into(),
         })?;
         let format = self.output.format();
-        client.on_warning(move |text| warn(format, &text));
+        client.on_warning(move |warning| warn_of(format, warning.clone()));
         if let Some(requester) = &self.requester {
             client.attach(requester.clone()).await?;
         }

@@ -17,7 +17,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use runtime::{Clock, Files};
 use site::{Operation, Site, SiteError, Veto};
-use types::problem::Text;
+use types::problem::{Problem, Text};
 use types::{BlockLocation, BlockPart, BlockRange, ErrorKind, Extent, NodeId};
 use wire::{Connection, ErrorCode, Failure, peer, v1};
 
@@ -70,7 +70,7 @@ impl Peers for BackupHost {
         })
     }
 
-    fn site_problem(&self, node: NodeId, site: types::Site) -> BoxFuture<'_, Result<Option<String>, PeerError>> {
+    fn site_problem(&self, node: NodeId, site: types::Site) -> BoxFuture<'_, Result<Option<Problem>, PeerError>> {
         Box::pin(async move {
             let mut client = self.connection(node)?.sites();
             let response =
@@ -78,7 +78,7 @@ impl Peers for BackupHost {
             let tests = response.map_err(|failure| PeerError::new(node, failure))?.nodes;
             let untested = || unavailable(node, ErrorCode::NoAnswer, "no site test result");
             let test = tests.into_iter().find(|test| test.node == node.0).ok_or_else(untested)?;
-            Ok(Some(test.problem).filter(|problem| !problem.is_empty()))
+            Ok(test.problem.map(Into::into))
         })
     }
 
@@ -103,11 +103,10 @@ impl Sites for BackupHost {
         let cause = control::hold::Cause::MetadataReverted;
         Ok(self.secrets.open(record)?.guarded(move |operation| match state.peek(|view| cause.is_held(&view)) {
             _ if operation == Operation::GetLock => None,
-            Ok(is_held) => is_held.then(|| Veto {
-                kind: ErrorKind::Conflict,
-                reason: format!("no site is used during the hold {}: see `holdfast cluster holds`", cause.id()),
-            }),
-            Err(error) => Some(Veto { kind: ErrorKind::Unavailable, reason: error.to_string() }),
+            Ok(is_held) => {
+                is_held.then(|| Veto { kind: ErrorKind::Conflict, reason: cause.pauses("all use of the sites") })
+            }
+            Err(error) => Some(Veto { kind: ErrorKind::Unavailable, reason: error.to_string().into() }),
         }))
     }
 }

@@ -10,6 +10,7 @@ use auth::Caller;
 use runtime::{blocking, net};
 use serde::Deserialize;
 use site::Location;
+use types::problem::Remedy;
 use types::{ErrorKind, Network, SiteCredentials, SiteIdentity, SiteSettings};
 use url::{Host, Url};
 use wire::{ErrorCode, Failure};
@@ -115,8 +116,9 @@ impl Confinement {
 }
 
 fn confined(what: &str) -> Failure {
-    let advice = "in the nodes' configuration, or run the command on a node with --socket";
+    let advice = "in the nodes' configuration";
     Failure::new(ErrorKind::Denied, ErrorCode::Confined, format!("a remote admin may not {what} {advice}"))
+        .remedy(Remedy::use_node_socket())
 }
 
 #[cfg(test)]

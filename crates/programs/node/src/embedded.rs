@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use clap::Parser as _;
 use cluster::net::Eviction;
 use futures::future::LocalBoxFuture;
-use runtime::{Shutdown, error_chain};
+use runtime::Shutdown;
 
 use crate::cli::{Arguments, EXIT_USAGE, exit_code};
 use crate::{NodeError, lifecycle};
@@ -44,7 +44,7 @@ pub fn serve(arguments: Vec<OsString>, stop: Shutdown) -> LocalBoxFuture<'static
             Ok(()) => Exit::Stopped,
             Err(NodeError::RestartForRepair) => Exit::Restart,
             Err(NodeError::Evicted(Eviction::Outdated)) => Exit::Outdated,
-            Err(error) => Exit::Failed { code: exit_code(&error), message: error_chain(&error) },
+            Err(error) => Exit::Failed { code: exit_code(&error), message: error.for_shell() },
         }
     })
 }

@@ -13,6 +13,7 @@ use runtime::net::NetError;
 use runtime::telemetry::TelemetryError;
 use runtime::{CloseTimeout, FileError, LockError, TaskFailure};
 use thiserror::Error;
+use types::problem::{Problem, Remedy};
 use types::{ErrorKind, NodeId};
 use wire::{ConnectError, ErrorCode, Failure};
 
@@ -108,7 +109,7 @@ pub enum NodeError {
     MissingSecret { node: NodeId, what: &'static str },
     #[error("the first node was registered as node {found} instead of node {expected}")]
     FirstNodeId { found: NodeId, expected: NodeId },
-    #[error("registered as node {node} but did not catch up within {limit:?}: check `holdfast cluster status`")]
+    #[error("registered as node {node} but did not catch up within {limit:?}")]
     CatchUpTimeout { node: NodeId, limit: Duration },
     #[error("the volumes did not close within {limit:?}")]
     CloseTimeout { limit: Duration },
@@ -120,9 +121,30 @@ pub enum NodeError {
     TasksTimeout(#[from] CloseTimeout),
 }
 
+impl NodeError {
+    /// Returns the error with its remedies. Those that only `holdfastd` prints give their advice in the message.
+    pub fn explain(&self) -> Problem {
+        let remedy = match self {
+            Self::Cluster(error) => return error.explain(),
+            Self::TokenStore(TokenStoreError::Unknown | TokenStoreError::Expired | TokenStoreError::Used) => {
+                Some(Remedy::create_join_token())
+            }
+            Self::CatchUpTimeout { .. } => Some(Remedy::show_nodes()),
+            _ => None,
+        };
+        Problem::opaque(self.to_string()).with_remedies(remedy)
+    }
+
+    /// Returns the error as `holdfastd` prints it, with its causes and its remedies.
+    pub fn for_shell(&self) -> String {
+        let remedies = self.explain().remedies.into_iter().map(|remedy| [" ", &remedy.for_shell()].concat());
+        std::iter::once(runtime::error_chain(self)).chain(remedies).collect::<Vec<_>>().join("\n")
+    }
+}
+
 impl From<NodeError> for Failure {
     fn from(error: NodeError) -> Self {
-        let message = error.to_string();
+        let message = error.explain();
         let (kind, code) = match error {
             NodeError::Cluster(error) => return error.into(),
             NodeError::AlreadyMember { .. } => (ErrorKind::Conflict, ErrorCode::AlreadyMember),
@@ -160,7 +182,7 @@ impl From<NodeError> for Failure {
             | NodeError::Task(_)
             | NodeError::TasksTimeout(_) => (ErrorKind::Internal, ErrorCode::Node),
         };
-        Self::new(kind, code, message)
+        Self::explained(kind, code, message)
     }
 }
 

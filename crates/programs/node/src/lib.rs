@@ -75,7 +75,7 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            print_line(std::io::stderr(), &format!("holdfastd: {}", runtime::error_chain(&error)));
+            print_line(std::io::stderr(), &format!("holdfastd: {}", error.for_shell()));
             ExitCode::from(cli::exit_code(&error))
         }
     }

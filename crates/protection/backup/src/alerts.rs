@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use control::StateError;
 use namespace::{Failure, View};
 use parking_lot::Mutex;
-use types::problem::{Remedy, Span};
+use types::problem::{Problem, Remedy, Span};
 use types::{FileKind, Health, Lin, Revision, Timestamp, text};
 use wire::{AlertCode, JobName, v1};
 
@@ -107,13 +107,13 @@ fn of_sites(view: &View) -> Result<Vec<v1::Alert>, StateError> {
         alerts.extend(SiteUpkeep::of(view, site.id)?.alerts(&site.name, view.state_time()));
         let verification = Verification::of(view, &site)?;
         alerts.extend(verification.lock_alert(&site.name));
-        let mut problems = verification.problems();
+        let mut problems = verification.problems(&site.name);
         problems.extend(space.damage(&site.name));
         if !problems.is_empty() {
-            let summary = format!("Site {}: {}.", site.name, problems.join("; "));
+            let summary = text!("Site {}: {}.", Span::site(&site.name), Problem::join(problems.clone(), "; ").text);
             let is_only_unverified = problems.len() == 1 && verification.failure.is_some();
             let causes = Vec::from_iter(is_only_unverified.then(|| unreachable(&site.name).key()));
-            alerts.push(v1::Alert { causes, ..AlertCode::SiteDamaged.alert(&site.name, summary) });
+            alerts.push(v1::Alert { causes, ..AlertCode::SiteDamaged.alert(&site.name, summary).reporting(&problems) });
         }
     }
     Ok(alerts)
@@ -140,7 +140,11 @@ fn of_policies(view: &View) -> Result<Vec<v1::Alert>, StateError> {
 
 fn of_schedule(status: &ScheduleStatus) -> Vec<v1::Alert> {
     let name = &status.schedule.name;
-    let kind = if status.is_policy() { "Policy" } else { "Snapshot schedule" };
+    let named = if status.is_policy() {
+        text!("Policy {}", Span::policy(name))
+    } else {
+        text!("Snapshot schedule {}", Span::schedule(name))
+    };
     let code = match status.health {
         _ if !status.is_policy() => AlertCode::SnapshotsFailing,
         Health::Overdue => AlertCode::BackupOverdue,
@@ -154,11 +158,15 @@ fn of_schedule(status: &ScheduleStatus) -> Vec<v1::Alert> {
     let causes = |is_explained: bool| sites.clone().filter(|_| is_explained).unwrap_or_default();
     let mut alerts = Vec::new();
     if let Some(problem) = &status.problem {
-        let alert = code.alert(name, format!("{kind} {name}: {problem}.")).since(since.map(Into::into));
+        let alert =
+            code.alert(name, text!("{}: {}.", named.clone(), problem.text.clone())).since(since.map(Into::into));
+        let alert = alert.reporting(std::slice::from_ref(problem));
         alerts.push(v1::Alert { causes: causes(status.health == Health::Failed), ..alert });
     }
     if !status.warnings.is_empty() {
-        let alert = AlertCode::BackupWarning.alert(name, format!("{kind} {name}: {}.", status.warnings.join("; ")));
+        let alert = AlertCode::BackupWarning
+            .alert(name, text!("{}: {}.", named, Problem::join(status.warnings.clone(), "; ").text))
+            .reporting(&status.warnings);
         let is_of_sites = status.last_backup.as_ref().is_none_or(|job| job.totals.warnings.is_empty());
         alerts.push(v1::Alert { causes: causes(is_of_sites), ..alert });
     }
@@ -175,9 +183,11 @@ fn of_exposure(exposure: &v1::Exposure, schedules: &[ScheduleStatus]) -> Option<
         let alert = AlertCode::BackupWaiting.alert(&subject, text!("Policy {} is paused.", Span::policy(policy)));
         return Some(alert.with_remedies([Remedy::resume_policy(policy)]));
     }
-    if let Some(problem) = &exposure.problem {
-        let alert = AlertCode::ProtectionLagging.alert(&subject, format!("Policy {policy} at site {site}: {problem}."));
-        let is_stalled = ["cannot write the journal", "the journal is"].iter().any(|start| problem.starts_with(start));
+    if let Some(problem) = exposure.problem.as_ref().map(Problem::from) {
+        let summary = text!("Policy {} at site {}: {}.", Span::policy(policy), Span::site(site), problem.text.clone());
+        // Only a journal that cannot be written or is behind has a more specific code, and may be held up by its site.
+        let is_stalled = wire::ErrorCode::of(&problem) != wire::ErrorCode::Exposure;
+        let alert = AlertCode::ProtectionLagging.alert(&subject, summary).reporting(&[problem]);
         let causes = [AlertCode::SiteUnreachable, AlertCode::SiteFull].into_iter().filter(|_| is_stalled);
         return Some(v1::Alert { causes: causes.map(|code| code.alert(site, "").key()).collect(), ..alert });
     }

@@ -102,7 +102,7 @@ fn failure(error: impl Into<MaintenanceError>) -> Failure {
     let error = error.into();
     let is_site = matches!(error, MaintenanceError::Open(_) | MaintenanceError::Repository(_))
         && !matches!(error, MaintenanceError::Open(OpenError::NoKeys { .. }));
-    Failure::new(error.kind(), if is_site { ErrorCode::Site } else { ErrorCode::Catalog }, error.to_string())
+    Failure::explained(error.kind(), if is_site { ErrorCode::Site } else { ErrorCode::Catalog }, error.explain())
 }
 
 async fn open_repository(context: &BackupContext, site: &types::Site) -> Result<Repository> {

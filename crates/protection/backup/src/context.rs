@@ -12,6 +12,7 @@ use repo::{Writer, WriterKeys};
 use runtime::{Clock, Files, Seed};
 use site::{Site, SiteError};
 use thiserror::Error;
+use types::problem::{Problem, Span};
 use types::{
     Change, Epoch, ErrorKind, Extent, Fence, Incarnation, NodeId, Operation, RepositoryId, SnapshotId, Timestamp,
 };
@@ -28,7 +29,7 @@ pub trait Peers: Send + Sync + 'static {
     fn has_keys(&self, node: NodeId, site: types::Site) -> BoxFuture<'_, Result<bool, PeerError>>;
 
     /// Returns why a node cannot use a site, or `None` if it can.
-    fn site_problem(&self, node: NodeId, site: types::Site) -> BoxFuture<'_, Result<Option<String>, PeerError>>;
+    fn site_problem(&self, node: NodeId, site: types::Site) -> BoxFuture<'_, Result<Option<Problem>, PeerError>>;
 
     /// Returns a secret from any node that has it, this one included.
     fn secret(&self, name: SharedSecret) -> BoxFuture<'_, Option<Vec<u8>>>;
@@ -127,6 +128,12 @@ pub struct BackupContext {
 }
 
 impl BackupContext {
+    /// Returns how a message names a node.
+    pub(crate) fn node_subject(&self, node: NodeId) -> Span {
+        let named = self.state.peek(|view| Ok::<_, StateError>(view.node_subject(node)));
+        named.unwrap_or_else(|_| Span::node(node))
+    }
+
     /// Makes the requests to sites count, and be limited, as this kind of work.
     pub(crate) fn doing(mut self, activity: Activity) -> Self {
         self.traffic.activity = activity;

@@ -11,7 +11,8 @@ use control::{StateError, Task, optional};
 use namespace::{Failure, View};
 use parking_lot::Mutex;
 use runtime::Clock;
-use types::{FileKind, Lin, PolicyTarget, Revision, TargetId, Timestamp};
+use types::problem::{Remedy, Span, Text};
+use types::{FileKind, Lin, PolicyTarget, Revision, TargetId, Timestamp, text};
 use wire::v1;
 
 use crate::BackupContext;
@@ -99,24 +100,31 @@ fn describe(
     let since = changes.oldest.map(earliest);
     let seconds = since.map_or(0, |since| now.seconds_after(since));
 
-    let advice = || format!("run `holdfast backup run {}`", policy.spec.name);
+    let backup = || Remedy::run_backup(&policy.spec.name);
     let problem = period.and_then(|period| match (&journal.failure, &point) {
-        (_, None) => Some(format!("continuous protection needs a backup: {}", advice())),
-        (Some(failure), _) => Some(format!("cannot write the journal to site {}: {failure}", site.name)),
-        (_, Some(point)) if position.is_some() && !point.unreadable.is_empty() => {
-            Some(format!("the journal lacks extents that the cluster cannot read: {}", point.unreadable.len()))
-        }
+        (_, None) => Some(Text::from("continuous protection needs a backup").remedy(backup())),
+        (Some(failure), _) => Some(
+            failure
+                .clone()
+                .context(text!("cannot write the journal to site {}", Span::site(&site.name)))
+                .or_code(wire::ErrorCode::Site),
+        ),
+        (_, Some(point)) if position.is_some() && !point.unreadable.is_empty() => Some(
+            text!("the journal lacks extents that the cluster cannot read: {}", point.unreadable.len())
+                .remedy(Remedy::list_unreadable_files()),
+        ),
         _ => {
             // Time in which the site is paused does not count, unless it never resumes.
             let allowed = period.as_secs().saturating_add(LAG_MAX_SECONDS);
             let with_pauses = timetable(&site.settings).map(|limit| limit.min(1)).seconds_for(allowed, since?);
             let cause = if site.settings.bandwidth_limit.is_some() { ", under the site's bandwidth limit" } else { "" };
-            (seconds > with_pauses.unwrap_or(allowed)).then(|| format!("the journal is {seconds} s behind{cause}"))
+            (seconds > with_pauses.unwrap_or(allowed))
+                .then(|| wire::ErrorCode::Overdue.problem(text!("the journal is {} s behind{}", seconds, cause)))
         }
     });
     let is_lost = taken.is_none() && Verification::of(view, &site)?.lost_policies.contains(&policy.spec.name);
-    let lost = || format!("site {} has lost all its backups: {}", site.name, advice());
-    let problem = is_lost.then(lost).or(problem);
+    let lost = || text!("site {} has lost all its backups", Span::site(&site.name)).remedy(backup());
+    let problem = is_lost.then(lost).or(problem).map(|problem| problem.or_code(wire::ErrorCode::Exposure).into());
     let interval = position.and_then(|position| position.last).map(|(interval, _)| interval.time);
     Ok(v1::Exposure {
         policy: policy.spec.name.clone(),

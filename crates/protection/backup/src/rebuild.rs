@@ -25,7 +25,8 @@ use repo::{
 };
 use runtime::{OnError, Tasks};
 use serde::{Deserialize, Serialize};
-use types::{Action, Epoch, ErrorKind, MaintenanceStep, PolicyTarget, Principal, SetId, Site, SiteId};
+use types::problem::{Problem, Remedy, Span, Text};
+use types::{Action, Epoch, ErrorKind, MaintenanceStep, PolicyTarget, Principal, SetId, Site, SiteId, text};
 use wire::v1::RebuildReport;
 use wire::{ErrorCode, Failure, JobName, v1};
 
@@ -78,11 +79,13 @@ impl Maintainer {
             let Some(other) = sites.iter().find(|other| other.repository == kit.repository) else { continue };
             match Box::pin(self.open_source(&record, other, kit)).await {
                 Ok(repository) => sources.push(Source { name: other.name.clone(), repository }),
-                Err(error) => problems.push(format!("cannot copy from site {}: {error}", other.name)),
+                Err(error) => {
+                    problems.push(error.explain().context(text!("cannot copy from site {}", Span::site(&other.name))))
+                }
             }
         }
         if sources.is_empty() {
-            return Err(MaintenanceError::CannotRebuild { site: record.name, reason: problems.join("; ") });
+            return Err(MaintenanceError::CannotRebuild { site: record.name, reason: Problem::join(problems, "; ") });
         }
         Box::pin(self.recreate(&record, keys.key_object)).await?;
         let session = Box::pin(ClaimedSite::open(self, site)).await?;
@@ -96,9 +99,11 @@ impl Maintainer {
         Box::pin(tiered::update_addresses(&session)).await;
         result.map(|()| rebuild.report).map_err(|error| match error {
             MaintenanceError::UnexpectedHead { site } => {
-                let reason = "it has lost only some of its commits: if files are tiered to it, run \
-                              `holdfast fs recall /`; then move its contents away, and try again";
-                MaintenanceError::CannotRebuild { site, reason: reason.to_owned() }
+                let reason = Text::from(
+                    "it has lost only some of its commits: recall any files that are tiered to it, then \
+             move its contents away, and try again",
+                );
+                MaintenanceError::CannotRebuild { site, reason: reason.remedy(Remedy::recall_files()) }
             }
             error => error,
         })
@@ -108,7 +113,7 @@ impl Maintainer {
         let repositories = self.context.repositories(&self.options);
         if repositories.shares_storage(target, source).await {
             let reason = format!("it is on the same storage system as site {}", source.name);
-            return Err(MaintenanceError::CannotRebuild { site: target.name.clone(), reason });
+            return Err(MaintenanceError::CannotRebuild { site: target.name.clone(), reason: reason.into() });
         }
         let opening = self.context.repositories(&self.options.impatient()).opening;
         let site = Repositories { opening, ..repositories }.open_site(source).await?;
@@ -157,10 +162,10 @@ impl Maintainer {
 }
 
 impl Copying<'_> {
-    fn skip(&mut self, reason: String) {
+    fn skip(&mut self, reason: Problem) {
         self.report.skipped += 1;
         if self.report.warnings.len() < WARNINGS_MAX {
-            self.report.warnings.push(reason);
+            self.report.warnings.push(reason.or_code(ErrorCode::Damaged).into());
         }
     }
 
@@ -241,12 +246,16 @@ impl Copying<'_> {
                     return Ok(());
                 }
                 Err(MaintenanceError::Repository(error)) if error.is_damage() || error.archived_object().is_some() => {
-                    problems.push(format!("cannot copy backup {} of site {site}: {error}", source.info().epoch));
+                    problems.push(error.explain().context(text!(
+                        "cannot copy backup {} of site {}",
+                        Span::value(source.info().epoch),
+                        Span::site(site)
+                    )));
                 }
                 Err(error) => return Err(error),
             }
         }
-        self.skip(problems.join("; "));
+        self.skip(Problem::join(problems, "; "));
         Ok(())
     }
 
@@ -401,8 +410,8 @@ impl JobKind for Rebuild {
     async fn run(&self, rebuilder: &Rebuilder, progress: &Progress) -> Result<RebuildReport, JobError> {
         let keys = rebuilder.keys.lock().get(&self.keys).and_then(Weak::upgrade);
         let Some(keys) = keys.as_deref().cloned() else {
-            let message = "the keys of the other sites were lost with the node that had them: run `holdfast site \
-                               rebuild` again, which keeps the backups that have been copied";
+            let message = "the keys of the other sites were lost with the node that had them: start the \
+             rebuild again, which keeps the backups that have been copied";
             return Err(JobError::Failed(Failure::new(ErrorKind::Conflict, ErrorCode::NoGrant, message)));
         };
         let report = Box::pin(rebuilder.maintainer.rebuild(self.site, keys, progress)).await?;

@@ -144,14 +144,14 @@ impl Runner {
             Ok(worker) => worker.run().await,
             Err(WorkerError::Open(OpenError::NoKeys { .. })) => {
                 debug!(job = %client.job, "no keys for the job's repository; not starting a worker");
-                client.report_failure("the node has no keys for the repository".to_owned(), false).await;
+                client.report_failure("the node has no keys for the repository".into(), false).await;
                 Ok(())
             }
             Err(error) => Err(error),
         };
         if let Err(error) = &result {
             SiteSpace::note_refusal(&client.context, site, error.refusal()).await;
-            client.report_failure(error.to_string(), error.is_rejection()).await;
+            client.report_failure(error.explain(), error.is_rejection()).await;
         }
         result
     }

@@ -6,7 +6,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use thiserror::Error;
-use types::{Copies, PolicySpec, RelativePath, SnapshotSchedule};
+use types::problem::{Problem, Span};
+use types::{Copies, PolicySpec, RelativePath, SnapshotSchedule, text};
 
 use crate::exclude::{self, ExcludeError};
 use crate::patch::patch;
@@ -123,9 +124,24 @@ pub enum PolicyError {
     /// The number of copies does not suit this number of sites.
     #[error("too few sites: each copy needs its own, so the number of copies must be from 1 to {0}")]
     Copies(usize),
-    /// A number is out of range.
-    #[error("{0}")]
-    Range(&'static str),
+    /// The value of a setting, which is named as its option is, breaks a rule.
+    #[error("{0} {1}")]
+    Range(&'static str, &'static str),
+}
+
+impl PolicyError {
+    /// Returns the error with the setting that it concerns.
+    pub fn explain(&self) -> Problem {
+        let setting = match self {
+            Self::Schedule(error) => return error.explain(),
+            Self::Range(setting, rule) => return text!("{} {}", Span::setting(setting), *rule).into(),
+            Self::Exclude(_) => "exclude",
+            Self::Path(_) => "path",
+            Self::Sites => "site",
+            Self::Copies(_) => "copies",
+        };
+        Problem::opaque(self.to_string()).context(Span::setting(setting))
+    }
 }
 
 /// Returns the first invalid one of the settings that the state machine treats as opaque.
@@ -144,23 +160,19 @@ pub fn validate(spec: &PolicySpec) -> Result<(), PolicyError> {
         return Err(PolicyError::Copies(sites));
     }
     if spec.bandwidth_limit == Some(0) {
-        return Err(PolicyError::Range("the bandwidth limit must be positive; omit it for no limit"));
+        return Err(PolicyError::Range("bandwidth-limit", "must be positive; omit it for no limit"));
     }
     if spec.compression_level.is_some_and(|level| !(1..=19).contains(&level)) {
-        return Err(PolicyError::Range(
-            "the compression level must be from 1 to 19; remove it with --clear compression-level",
-        ));
+        return Err(PolicyError::Range("compression-level", "must be from 1 to 19, or be cleared"));
     }
     if spec.continuous.is_some_and(|interval| interval.is_zero()) {
-        return Err(PolicyError::Range("the interval of continuous protection must be positive"));
+        return Err(PolicyError::Range("continuous", "must be a positive interval"));
     }
     if spec.keep_within.is_some_and(|period| period.is_zero() || period > KEEP_WITHIN_MAX) {
-        return Err(PolicyError::Range(
-            "keep-within must be positive and at most 3660d; remove it with --clear keep-within",
-        ));
+        return Err(PolicyError::Range("keep-within", "must be positive and at most 3660d, or be cleared"));
     }
     if spec.tier_watermark.is_some_and(|percent| !(1..100).contains(&percent)) {
-        return Err(PolicyError::Range("the tiering watermark must be a percentage from 1 to 99"));
+        return Err(PolicyError::Range("tier-watermark", "must be a percentage from 1 to 99"));
     }
     Ok(())
 }

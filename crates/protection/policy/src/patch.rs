@@ -142,7 +142,7 @@ impl<T: Typed<Stored = String>> Change<Vec<String>> for Vec<T> {
     /// Spaces can be part of a path or pattern, so lines are not trimmed.
     fn parse(text: &str) -> Result<Self, String> {
         if text.lines().count() > LINES_MAX {
-            return Err(format!("more than {LINES_MAX} lines: use `holdfast policy update` for such a list"));
+            return Err(format!("more than {LINES_MAX} lines: only the command line can set such a long list"));
         }
         let lines = text.lines().filter(|line| !line.trim().is_empty());
         lines.map(|line| line.parse().map_err(|error: T::Err| error.to_string())).collect()

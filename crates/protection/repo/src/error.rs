@@ -4,6 +4,7 @@ use runtime::FileError;
 use site::SiteError;
 use thiserror::Error;
 use types::encoding::DecodeError;
+use types::problem::{Problem, Remedy};
 use types::{Epoch, ErrorKind, RepositoryId, SetId, Timestamp};
 
 use crate::names::{BOOTSTRAP_NAME, ObjectNumber, TABLES_PREFIX};
@@ -83,16 +84,8 @@ pub enum RepoError {
     },
     /// Another cluster has adopted the repository (docs/protocols/protection-repository.md#repository-owner).
     #[error(
-        "this cluster is fenced: {} has adopted the repository at {site} (generation {generation}); {}",
-        if *is_same_cluster { "a later copy of it".to_owned() } else { format!("cluster {cluster}") },
-        if *is_same_cluster {
-            "if that copy still runs, retire this one; if this one was reverted to an earlier image, start the newest \
-             image, or continue with `holdfast site adopt SITE --kit FILE`, which keeps the newer backups"
-        } else {
-            "if that is a promoted standby, run `holdfast cluster follow --kit FILE` here; otherwise retire this cluster, take the \
-             repository back with `holdfast site adopt SITE --kit FILE`, or move the policies to a new site with \
-             `holdfast policy update --site`"
-        }
+        "this cluster is fenced: {} has adopted the repository at {site} (generation {generation})",
+        if *is_same_cluster { "a later copy of it".to_owned() } else { format!("cluster {cluster}") }
     )]
     Fenced {
         /// Whether the new owner has this cluster's ID.
@@ -105,20 +98,15 @@ pub enum RepoError {
         generation: types::Generation,
     },
     /// The repository has commits that its owner does not know (docs/protocols/protection-repository.md#reverted-owner).
-    #[error(
-        "site {site} has newer commits than this cluster knows, as after a revert to an earlier image: start the newest \
-         image, or continue with this one by running `holdfast site adopt {site} --kit FILE`, which keeps the newer backups"
-    )]
+    #[error("site {site} has newer commits than this cluster knows, as after a revert to an earlier image")]
     Ahead {
         /// The site's name.
         site: String,
     },
     /// The repository continues at another place (docs/protocols/protection-repository.md#moves).
     #[error(
-        "the repository at {site} has moved to {to}, and this copy is out of date: use a newer recovery kit, or add \
-         --url '{to}' (on a standby, to `holdfast cluster follow`); to read this copy anyway, add --old-location (to \
-         `cluster recover`, with --no-adopt); if that place is lost or is this one, continue here with `holdfast site move \
-         --accept-older`, or delete moved/ here if the cluster is lost too"
+        "the repository at {site} has moved to {to}, and this copy is out of date; if that \
+             place and the cluster are both lost, delete moved/ here"
     )]
     Moved {
         /// The site URL.
@@ -127,10 +115,7 @@ pub enum RepoError {
         to: String,
     },
     /// The cluster was recovered without adopting the repository.
-    #[error(
-        "the repository at {site} is read-only, because this cluster was recovered with --no-adopt: move its policies \
-         to a new site with `holdfast policy update --site`"
-    )]
+    #[error("the repository at {site} is read-only, because this cluster was recovered without adopting it")]
     NotAdopted {
         /// The site URL.
         site: String,
@@ -152,13 +137,13 @@ pub enum RepoError {
         second: String,
     },
     /// The repository has no such backup.
-    #[error("the repository has no backup {epoch} of set {set}: run `holdfast repo list` to see its backups")]
+    #[error("the repository has no backup {epoch} of set {set}")]
     NoBackup { epoch: Epoch, set: SetId },
     /// The repository has no such commit.
     #[error("the repository has no commit {number}: prune deletes old commits after its grace period")]
     NoCommit { number: u64 },
     /// The commit of a backup is missing or damaged.
-    #[error("backup {epoch} cannot be read: {name}: {reason}; run `holdfast repo list` to see readable backups")]
+    #[error("backup {epoch} cannot be read: {name}: {reason}")]
     LostBackup {
         /// The backup.
         epoch: Epoch,
@@ -169,11 +154,7 @@ pub enum RepoError {
     },
     /// An interval cannot be restored, because it or an earlier one is missing, damaged or out of order
     /// (docs/protocols/protection-backups.md#continuous-backup).
-    #[error(
-        "the journal has a gap at {name}: {reason}; restore the last recovery point before it with --at @{}.{:09}",
-        .intact.seconds,
-        .intact.nanoseconds
-    )]
+    #[error("the journal has a gap at {name}: {reason}")]
     JournalGap {
         /// The first interval that is unusable.
         name: String,
@@ -201,6 +182,34 @@ pub enum RepoError {
 }
 
 impl RepoError {
+    /// Returns the error with its remedies.
+    pub fn explain(&self) -> Problem {
+        let remedies = match self {
+            Self::Site(error) => return error.explain(),
+            Self::Fenced { is_same_cluster: true, .. } => vec![Remedy::start_newest_image(), Remedy::take_back_site()],
+            Self::Fenced { .. } => vec![
+                Remedy::check_other_cluster(),
+                Remedy::move_policies(),
+                Remedy::follow_primary(),
+                Remedy::take_back_site(),
+            ],
+            Self::Ahead { site } => vec![Remedy::start_newest_image(), Remedy::adopt_site(site)],
+            Self::Moved { to, .. } => {
+                vec![
+                    Remedy::use_new_address(to),
+                    Remedy::read_old_location(),
+                    Remedy::recover_outdated_copy(),
+                    Remedy::return_to_outdated_copy(),
+                ]
+            }
+            Self::NotAdopted { .. } => vec![Remedy::move_policies()],
+            Self::NoBackup { .. } | Self::LostBackup { .. } => vec![Remedy::list_repository()],
+            Self::JournalGap { intact, .. } => vec![Remedy::restore_earlier_point(exact_time(*intact))],
+            _ => Vec::new(),
+        };
+        Problem::opaque(self.to_string()).with_remedies(remedies)
+    }
+
     pub(crate) fn damaged(name: impl ToString, reason: &'static str) -> Self {
         Self::Damaged { name: name.to_string(), reason }
     }
@@ -311,4 +320,9 @@ pub(crate) fn unless_damaged<T>(result: Result<T>) -> Result<Option<T>> {
 /// Verifies an entire object against the BLAKE3 recorded in a commit.
 pub(crate) fn verify_hash(name: &str, bytes: &[u8], hash: [u8; 32]) -> Result<()> {
     if blake3::hash(bytes) == hash { Ok(()) } else { Err(RepoError::damaged(name, "hash mismatch")) }
+}
+
+/// Formats a time as a restore takes it, to the nanosecond.
+pub(crate) fn exact_time(time: Timestamp) -> String {
+    format!("@{}.{:09}", time.seconds, time.nanoseconds)
 }

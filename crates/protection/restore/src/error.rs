@@ -4,7 +4,8 @@ use policy::exclude::ExcludeError;
 use repo::RepoError;
 use runtime::FileError;
 use thiserror::Error;
-use types::{ErrorKind, NameError};
+use types::problem::{Problem, Remedy, Span};
+use types::{ErrorKind, NameError, text};
 
 use crate::TargetError;
 
@@ -22,7 +23,7 @@ pub enum RestoreError {
     #[error(transparent)]
     Target(#[from] TargetError),
     /// The backup has no such path.
-    #[error("{path} is not in the backup: run `holdfast repo ls` on the same backup to list its contents")]
+    #[error("{path} is not in the backup")]
     NoPath { path: String },
     /// The selected path is invalid.
     #[error("invalid path {path:?}: {source}")]
@@ -39,6 +40,18 @@ pub enum RestoreError {
 }
 
 impl RestoreError {
+    /// Returns the error with its remedies.
+    pub fn explain(&self) -> Problem {
+        match self {
+            Self::Repository(error) => error.explain(),
+            Self::Target(error) => error.explain(),
+            Self::NoPath { path } => {
+                text!("{} is not in the backup", Span::path(path)).remedy(Remedy::list_backup_files())
+            }
+            _ => self.to_string().into(),
+        }
+    }
+
     /// Returns the error category.
     pub fn kind(&self) -> ErrorKind {
         match self {

@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use repo::RepoError;
 use serde::{Deserialize, Serialize};
-use types::{ErrorKind, FileKind};
+use types::problem::{Problem, Remedy, Span};
+use types::{ErrorKind, FileKind, text};
 
 use crate::{RelativePath, TargetError, Warnings};
 
@@ -71,6 +72,17 @@ pub struct FailedPath {
     pub path: String,
     /// The reason, without the path.
     pub reason: String,
+    /// What to do about it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub remedies: Vec<Remedy>,
+}
+
+impl FailedPath {
+    /// Returns the failure as the note of a job.
+    pub fn explain(&self) -> Problem {
+        Problem::from(text!("{}: {}", Span::path(&self.path), Span::detail(&self.reason)))
+            .with_remedies(self.remedies.clone())
+    }
 }
 
 /// Why a path cannot be restored.
@@ -83,7 +95,7 @@ pub enum PathFailure {
     /// Its data must be thawed first.
     Archived,
     /// The target rejected it, for example because of a quota.
-    Rejected(ErrorKind, String),
+    Rejected(ErrorKind, Problem),
 }
 
 impl Counts {
@@ -120,7 +132,7 @@ impl PathFailure {
     }
 
     pub(crate) fn target(path: &RelativePath, error: &TargetError) -> Self {
-        Self::Rejected(error.kind(), error.reason(path))
+        Self::Rejected(error.kind(), error.reason(path).into())
     }
 }
 
@@ -161,6 +173,7 @@ impl Report {
 
     /// Records that a path was not restored.
     pub fn fail(&mut self, path: &impl fmt::Display, failure: PathFailure) {
+        let mut remedies = Vec::new();
         let reason = match failure {
             PathFailure::Archived => {
                 self.archived += 1;
@@ -174,11 +187,14 @@ impl Report {
                 self.unreadable += 1;
                 "contents missing from this partial backup".to_owned()
             }
-            PathFailure::Rejected(_, reason) => reason,
+            PathFailure::Rejected(_, reason) => {
+                remedies = reason.remedies;
+                reason.text.to_string()
+            }
         };
         self.failed += 1;
         if self.failures.len() < FAILURES_MAX {
-            self.failures.push(FailedPath { path: path.to_string(), reason });
+            self.failures.push(FailedPath { path: path.to_string(), reason, remedies });
         }
     }
 }

@@ -5,10 +5,11 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use policy::schedule::{Timing, utc};
+use policy::schedule::Timing;
 use repo::{BackupInfo, Journals, RepoError, Repository};
 use thiserror::Error;
-use types::{Epoch, ScheduleState, Timestamp};
+use types::problem::{Problem, Remedy, Span};
+use types::{Epoch, ScheduleState, Timestamp, text};
 
 use crate::Spool;
 
@@ -144,20 +145,22 @@ pub async fn age_warning(
     backup: &BackupInfo,
     time: Timestamp,
     now: Timestamp,
-) -> Option<String> {
+) -> Option<Problem> {
     // Then an earlier one was asked for.
     if repository.backups().iter().any(|other| other.policy == backup.policy && other.snapshot_time > time) {
         return None;
     }
     let state = ScheduleState { satisfied: time, ..ScheduleState::default() };
     let due = Timing::of(&repository.schedule(backup).await?, &state, now).ok()?.overdue_since?;
-    Some(format!(
-        "the files of policy {} are as of {}, which is older than its schedule allows: a backup was due at {}; unless \
-         backups had stopped by then, look for newer ones at another site",
-        backup.policy,
-        utc(time),
-        utc(due)
-    ))
+    let text = text!(
+        "the files of policy {} are as of {}, which is older than its schedule allows: a \
+             backup was due at {}; unless backups had stopped by then, look for newer ones at \
+             another site",
+        Span::policy(&backup.policy),
+        Span::time(time),
+        Span::time(due)
+    );
+    Some(text.into())
 }
 
 /// A time in whole seconds includes that second, so that it selects the backup that `repo list` shows with it.
@@ -178,14 +181,12 @@ async fn replay_newest(
 }
 
 /// Says how to restore each unfinished backup that `opened` does not include. A failure to find them is ignored.
-pub async fn unfinished_warnings(repository: &Repository, opened: Option<&BackupInfo>) -> Vec<String> {
+pub async fn unfinished_warnings(repository: &Repository, opened: Option<&BackupInfo>) -> Vec<Problem> {
     let mut backups = repository.unfinished_backups().await.unwrap_or_default();
     let mut sets = BTreeSet::from_iter(opened.filter(|own| own.is_unfinished()).map(|own| own.set));
     backups.retain(|backup| sets.insert(backup.set));
     let warning = |BackupInfo { epoch, policy, .. }| {
-        format!(
-            "policy {policy} has an unfinished backup: `holdfast restore --partial --backup {epoch}` restores its files"
-        )
+        text!("policy {} has an unfinished backup", Span::policy(policy)).remedy(Remedy::restore_unfinished(epoch))
     };
     backups.into_iter().map(warning).collect()
 }

@@ -1,6 +1,8 @@
 //! Refusals, and their advice. It is computed from the table of transitions, so it names no command that the role refuses.
 
 use thiserror::Error;
+use types::problem::{Problem, Remedy, Span};
+use types::text;
 
 use crate::{Event, Promotion, Role, Takeover};
 
@@ -9,13 +11,12 @@ use crate::{Event, Promotion, Role, Takeover};
 pub struct Command {
     /// The event that it causes.
     pub event: Event,
-    /// The arguments of `holdfast`.
-    pub line: &'static str,
-    purpose: &'static str,
+    /// The remedy that runs it, given the name of the job that has the role.
+    pub remedy: fn(&str) -> Remedy,
 }
 
-const fn command(event: Event, line: &'static str, purpose: &'static str) -> Command {
-    Command { event, line, purpose }
+const fn command(event: Event, remedy: fn(&str) -> Remedy) -> Command {
+    Command { event, remedy }
 }
 
 const fn promote(is_forced: bool) -> Event {
@@ -24,20 +25,20 @@ const fn promote(is_forced: bool) -> Event {
 
 /// All commands, in the order in which they are advised.
 pub static COMMANDS: [Command; 9] = [
-    command(Event::Follow, "cluster follow", "follow the primary"),
-    command(Event::Return, "cluster follow --kit FILE", "follow the new primary"),
-    command(promote(false), "cluster promote", "make it the primary"),
-    command(promote(true), "cluster promote --force", "make it writable even if another cluster is"),
-    command(Event::Detach { new_authority: false }, "cluster promote --no-adopt", "make it writable without its sites"),
-    command(Event::Test, "cluster promote --test", "rehearse"),
-    command(Event::Demote, "cluster demote", "make it read-only"),
-    command(Event::Adopt, "site adopt SITE --kit FILE", "resume its backups"),
-    command(Event::Cancel, "job cancel JOB", "make it writable with the files that it has so far"),
+    command(Event::Follow, |_| Remedy::resume_following()),
+    command(Event::Return, |_| Remedy::follow_primary()),
+    command(promote(false), |_| Remedy::promote_here()),
+    command(promote(true), |_| Remedy::promote_anyway()),
+    command(Event::Detach { new_authority: false }, |_| Remedy::promote_without_sites()),
+    command(Event::Test, |_| Remedy::start_standby_test()),
+    command(Event::Demote, |_| Remedy::demote_cluster()),
+    command(Event::Adopt, |_| Remedy::adopt_other_sites()),
+    command(Event::Cancel, |job| Remedy::keep_partial_standby(job)),
 ];
 
 /// The cluster's role does not accept a command.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("{}", self.message())]
+#[error("{}", self.explain())]
 pub struct Refusal {
     /// The role, which stays as it is.
     pub role: Role,
@@ -53,7 +54,8 @@ impl Refusal {
         Self { role, job: None, new_authority: false }
     }
 
-    fn message(&self) -> String {
+    /// Returns the refusal with the commands that the role accepts instead.
+    pub fn explain(&self) -> Problem {
         let state = match &self.role {
             Role::Primary => "is not a standby, but the primary already",
             Role::Detached => "has been promoted without adopting its sites",
@@ -67,10 +69,15 @@ impl Refusal {
             Role::StartingTest | Role::Testing => "is a standby under test",
             Role::EndingTest { .. } => "is still ending a test",
         };
-        let advice = self.role.advice().replace("JOB", self.job.as_deref().unwrap_or("JOB"));
-        let advice =
-            if self.new_authority { advice.replace("--no-adopt", "--no-adopt --new-authority") } else { advice };
-        format!("refused, because this cluster {state}: {advice}")
+        let job = self.job.as_deref().unwrap_or("JOB");
+        let distrust = |remedy: Remedy| {
+            let must_distrust = self.new_authority && remedy == Remedy::promote_without_sites();
+            if must_distrust { Remedy::promote_apart() } else { remedy }
+        };
+        let ways_on = self.role.ways_on().into_iter().map(|command| distrust((command.remedy)(job)));
+        text!("refused, because this cluster {}", Span::value(state))
+            .remedy(Remedy::show_status())
+            .with_remedies(ways_on)
     }
 }
 
@@ -91,11 +98,5 @@ impl Role {
             }
         }
         commands
-    }
-
-    /// Says what an administrator can do next, as the end of a message.
-    pub fn advice(&self) -> String {
-        let offer = |command: &Command| format!(", or run `holdfast {}` to {}", command.line, command.purpose);
-        format!("see `holdfast status`{}", String::from_iter(self.ways_on().into_iter().map(offer)))
     }
 }

@@ -8,7 +8,12 @@ fn named_events() -> Vec<(String, Event)> {
     let found = Event::Supersede(Takeover { site: "cloud".to_owned(), owner });
     let own = [("its work is done".to_owned(), Event::Done), ("it finds a promotion".to_owned(), found)];
     let name = |line: &str| format!("`{}`", line.trim_start_matches("cluster "));
-    own.into_iter().chain(COMMANDS.iter().map(|command| (name(command.line), command.event.clone()))).collect()
+    own.into_iter().chain(COMMANDS.iter().map(|command| (name(&line_of(command)), command.event.clone()))).collect()
+}
+
+/// Returns the arguments of `holdfast` that run a command.
+fn line_of(command: &roles::Command) -> String {
+    (command.remedy)("JOB").command().expect("it is a command").trim_start_matches("holdfast ").to_owned()
 }
 
 fn events() -> Vec<Event> {
@@ -50,13 +55,13 @@ fn one_advised_command_makes_every_role_writable_without_a_site() {
 fn refusals_advise_only_commands_that_are_accepted() {
     for role in roles() {
         for refusal in events().iter().filter_map(|event| role.after(event).err()) {
-            let message = refusal.to_string();
+            let message = refusal.explain().for_shell();
             let advised = message.split('`').filter_map(|part| part.strip_prefix("holdfast "));
             let advised: Vec<_> = advised.filter(|line| *line != "status").collect();
             assert!(!advised.is_empty() || is_writable(&role.settled()), "{role:?}: {message}");
             for line in advised {
                 let line = line.trim_end_matches(" --new-authority");
-                let command = COMMANDS.iter().find(|command| command.line == line).unwrap();
+                let command = COMMANDS.iter().find(|command| line_of(command) == line).unwrap();
                 assert!(role.after(&command.event).is_ok(), "{role:?}: {message}");
             }
         }

@@ -7,7 +7,8 @@ use std::ops::Range;
 use runtime::error_chain;
 use rustix::io::Errno;
 use thiserror::Error;
-use types::ErrorKind;
+use types::problem::{Problem, Remedy, Span};
+use types::{ErrorKind, text};
 
 const URL_FORMS: &str = "s3://bucket/prefix, az://container/prefix, gs://bucket/prefix or file:///absolute/path";
 
@@ -128,13 +129,10 @@ pub enum SiteError {
         /// [`ErrorKind::Unavailable`] if the failure is transient.
         kind: ErrorKind,
         /// The store's status, code and message, and what to fix.
-        reason: String,
+        reason: Box<Problem>,
     },
     /// The file system has no space left, or the bucket is over its quota.
-    #[error(
-        "site {site} is full: cannot put {name} ({reason}); enlarge it, or free space with `holdfast repo prune --grace \
-         0s` as in docs/runbooks.md (deleted backups keep theirs until the times in `holdfast backup list --deleted`)"
-    )]
+    #[error("site {site} is full: cannot put {name} ({reason})")]
     Full { site: String, name: String, reason: String },
     /// The object is intact, but in an offline storage class.
     #[error("object {name} at site {site} is archived: thaw it (S3 restore-object, Azure rehydration) and try again")]
@@ -148,7 +146,7 @@ pub enum SiteError {
     },
     /// A setting or a source of credentials is invalid.
     #[error("{0}")]
-    Config(String),
+    Config(Problem),
     /// The store lacks a guarantee that repositories rely on.
     #[error("site {site} cannot store a repository: {broken}")]
     Probe {
@@ -159,8 +157,36 @@ pub enum SiteError {
 }
 
 impl SiteError {
-    pub(crate) fn config(message: impl Into<String>) -> Self {
-        Self::Config(message.into())
+    /// The code with which [`Self::explain`] marks a full site. It is the name of `wire::ErrorCode::SiteFull`.
+    pub const FULL_CODE: &str = "site_full";
+
+    /// Returns the error for an invalid setting or invalid credentials.
+    pub fn config(problem: impl Into<Problem>) -> Self {
+        Self::Config(problem.into())
+    }
+
+    /// Returns the error with the settings that it names, and its remedies.
+    pub fn explain(&self) -> Problem {
+        let whole = Problem::opaque(self.to_string());
+        match self {
+            Self::Config(problem) => problem.clone(),
+            Self::Request { site, name, operation, reason, .. } => Problem::clone(reason).context(text!(
+                "cannot {} {} at site {}",
+                Span::value(operation),
+                Span::value(name),
+                Span::address(site)
+            )),
+            Self::Full { site, name, reason } => text!(
+                "site {} is full: cannot put {} ({})",
+                Span::address(site),
+                Span::value(name),
+                Span::detail(reason)
+            )
+            .remedy(Remedy::free_site_space())
+            .or_code(Self::FULL_CODE),
+            Self::NoCredentials { .. } => whole.remedy(Remedy::give_credentials()),
+            _ => whole,
+        }
     }
 
     pub(crate) fn store(site: &str, name: &str, operation: Operation, cause: impl Into<Cause>) -> Self {

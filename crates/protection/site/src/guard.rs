@@ -12,6 +12,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use runtime::Clock;
 use types::ErrorKind;
+use types::problem::Problem;
 
 use crate::probe::PROBE_PREFIX;
 use crate::{Backend, DefaultLock, Listed, Lock, Operation, Put, Recording, Reply, Result, Site, SiteError, ThawTier};
@@ -22,7 +23,7 @@ pub struct Veto {
     /// The category of the resulting error.
     pub kind: ErrorKind,
     /// The cause, and what to do.
-    pub reason: String,
+    pub reason: Problem,
 }
 
 impl Site {
@@ -31,7 +32,7 @@ impl Site {
         self.guarded(|operation| {
             let reason = "the site is read-only, because this cluster has not adopted its repository";
             matches!(operation, Operation::Put | Operation::Delete | Operation::GetLock | Operation::SetLock)
-                .then(|| Veto { kind: ErrorKind::Conflict, reason: reason.to_owned() })
+                .then(|| Veto { kind: ErrorKind::Conflict, reason: reason.into() })
         })
     }
 
@@ -84,7 +85,13 @@ impl Guard {
     fn send<'a, T: 'a>(&self, operation: Operation, name: &str, start: impl FnOnce() -> Reply<'a, T>) -> Reply<'a, T> {
         self.recording.count(operation);
         let Some(Veto { kind, reason }) = (self.veto)(operation) else { return start() };
-        let error = SiteError::Request { site: self.site.clone(), name: name.to_owned(), operation, kind, reason };
+        let error = SiteError::Request {
+            site: self.site.clone(),
+            name: name.to_owned(),
+            operation,
+            kind,
+            reason: reason.into(),
+        };
         Box::pin(async move { Err(error) })
     }
 

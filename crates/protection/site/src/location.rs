@@ -111,7 +111,7 @@ fn directory(path: &str) -> Result<Location, &'static str> {
 fn bucket(provider: Provider, rest: &str) -> Result<Location, &'static str> {
     let (name, path) = rest.split_once('/').unwrap_or((rest, ""));
     if !is_word(name) {
-        return Err("it does not start with a bucket name (a host belongs in --endpoint)");
+        return Err("it does not start with a bucket name (the host is a separate setting, the endpoint)");
     }
     let prefix: String = path.split('/').filter(|part| !part.is_empty()).flat_map(|part| [part, "/"]).collect();
     // Keys are limited to 1,024 bytes, and a repository's own names need some of them.

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use types::{ErrorKind, Timestamp};
+use types::problem::Span;
+use types::{ErrorKind, Timestamp, text};
 
 use crate::{Operation, Result, Site, SiteError};
 
@@ -67,7 +68,7 @@ impl Site {
         if until.seconds < runtime::Clock::real().wall().seconds {
             return Ok(());
         }
-        let reason = format!("it is locked until {}", format_time(until));
+        let reason = Box::new(text!("it is locked until {}", Span::value(format_time(until))).into());
         let site = self.url().to_owned();
         let name = name.to_owned();
         Err(SiteError::Request { site, name, operation: Operation::Delete, kind: ErrorKind::Denied, reason })

@@ -7,7 +7,8 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use runtime::{Files, error_chain};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
-use types::SiteSettings;
+use types::problem::{Remedy, Span, Text};
+use types::{SiteSettings, text};
 use url::Url;
 
 use crate::location::is_word;
@@ -25,58 +26,68 @@ const SOFT_DELETE_MAX: Duration = Duration::from_hours(365 * 24);
 /// # Errors
 /// [`SiteError::Config`] names the option.
 pub fn validate(location: &Location, settings: &SiteSettings) -> Result<()> {
-    let require = |holds: bool, message: &str| if holds { Ok(()) } else { Err(SiteError::config(message)) };
-    require(settings.soft_delete() <= SOFT_DELETE_MAX, "--soft-delete must be at most 365d")?;
+    let require = |holds: bool, message: Text| if holds { Ok(()) } else { Err(SiteError::config(message)) };
+    require(settings.soft_delete() <= SOFT_DELETE_MAX, text!("{} must be at most 365d", Span::setting("soft-delete")))?;
     require(
         settings.upload_concurrency.is_none_or(|uploads| (1..=UPLOAD_CONCURRENCY_MAX).contains(&uploads)),
-        &format!("--upload-concurrency must be between 1 and {UPLOAD_CONCURRENCY_MAX}"),
+        text!("{} must be between 1 and {}", Span::setting("upload-concurrency"), UPLOAD_CONCURRENCY_MAX),
     )?;
     let Some(provider) = location.provider() else {
         let plain = settings.portable();
-        return require(*settings == plain, "object store options such as --endpoint do not apply to a file:// site");
+        return require(
+            *settings == plain,
+            text!("object store options such as {} do not apply to a file:// site", Span::setting("endpoint")),
+        );
     };
     for (option, value, applies) in [
-        ("--region", &settings.region, provider == Provider::S3),
-        ("--checksum", &settings.checksum, provider == Provider::S3),
-        ("--account", &settings.account, provider == Provider::Azure),
-        ("--storage-class", &settings.storage_class, true),
+        ("region", &settings.region, provider == Provider::S3),
+        ("checksum", &settings.checksum, provider == Provider::S3),
+        ("account", &settings.account, provider == Provider::Azure),
+        ("storage-class", &settings.storage_class, true),
     ] {
         let Some(value) = value else { continue };
-        require(applies, &format!("{option} does not apply to {location}"))?;
-        require(is_word(value), &format!("{value:?} is not a valid {option}"))?;
+        require(applies, text!("{} does not apply to {}", Span::setting(option), Span::address(location)))?;
+        require(is_word(value), text!("{} is not a valid {}", format!("{value:?}"), Span::setting(option)))?;
     }
-    if let Some(endpoint) = &settings.endpoint {
-        require(
-            http_url("--endpoint", endpoint)?.scheme() == "https" || settings.allow_http,
-            &format!("endpoint {endpoint} is not encrypted: use https://, or pass --allow-http"),
-        )?;
+    if let Some(endpoint) = &settings.endpoint
+        && http_url(Span::setting("endpoint"), endpoint)?.scheme() != "https"
+        && !settings.allow_http
+    {
+        let text = text!(
+            "endpoint {} is not encrypted, so others on the network could see the credentials: \
+             use https://",
+            Span::address(endpoint)
+        );
+        return Err(SiteError::config(text.remedy(Remedy::allow_http())));
     }
     if let Some(proxy) = &settings.proxy {
-        http_url("--proxy", proxy)?;
+        http_url(Span::setting("proxy"), proxy)?;
     }
     require(
         provider != Provider::Azure || settings.account.is_some(),
-        "an az:// site needs a storage account: pass --account or set AZURE_STORAGE_ACCOUNT",
+        text!("an az:// site needs a storage {}: give it, or set AZURE_STORAGE_ACCOUNT", Span::setting("account")),
     )?;
     require(
         matches!(settings.checksum.as_deref(), None | Some("crc64nvme" | "sha256" | "md5" | "none")),
-        "--checksum must be crc64nvme, sha256, md5 or none",
+        text!("{} must be crc64nvme, sha256, md5 or none", Span::setting("checksum")),
     )?;
     let class = settings.storage_class.as_deref().unwrap_or_default().to_uppercase();
     require(
         !matches!((provider, &*class), (Provider::S3, "GLACIER" | "DEEP_ARCHIVE") | (Provider::Azure, "ARCHIVE")),
-        &format!(
-            "storage class {class} is offline, but a backup reads the footers of its objects: choose an online class, \
-             and archive objects/ with a lifecycle rule"
+        text!(
+            "{} {} is offline, but a backup reads the footers of its objects: choose an online \
+             class, and archive objects/ with a lifecycle rule",
+            Span::setting("storage-class"),
+            Span::value(&class)
         ),
     )
 }
 
 /// Parses a base URL. The error does not echo it, since it may hold a password.
-pub(crate) fn http_url(what: &str, text: &str) -> Result<Url> {
+pub(crate) fn http_url(what: Span, text: &str) -> Result<Url> {
     let is_plain = !text.contains(['@', '?', '#', '&']) && text.contains("://") && text.parse::<http::Uri>().is_ok();
     let url = Url::parse(text).ok().filter(|url| is_plain && matches!(url.scheme(), "http" | "https"));
-    url.ok_or_else(|| SiteError::config(format!("{what} must be http(s)://host[:port], without credentials or query")))
+    url.ok_or_else(|| SiteError::config(text!("{} must be http(s)://host[:port], without credentials or query", what)))
 }
 
 /// Splits a proxy URL into the part that may be shown and its `user:password@`, which is empty if there is none.

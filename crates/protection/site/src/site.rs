@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use types::Timestamp;
+use types::problem::Span;
+use types::{Timestamp, text};
 
 use crate::cloud::{Cloud, VersionsAt};
 use crate::retry::Retrying;
@@ -106,7 +107,7 @@ impl Site {
                 let backend = VersionsAt::new(Cloud::open(bucket.clone(), Arc::new(load))?, time);
                 Ok(Self::over(&location.to_string(), Arc::new(backend)))
             }
-            _ => Err(SiteError::config("--version-at applies only to s3:// repositories")),
+            _ => Err(SiteError::config(text!("{} applies only to s3:// repositories", Span::setting("version-at")))),
         }
     }
 

@@ -137,7 +137,7 @@ async fn only_the_stores_own_error_code_means_that_an_object_is_missing() {
     assert_eq!(site.size("objects/a").await.unwrap(), 7);
     answer_with_a_proxys_page(u32::MAX);
     let error = site.get("objects/a").await.unwrap_err();
-    assert!(error.kind() == ErrorKind::Unavailable && error.to_string().contains("--endpoint"), "{error}");
+    assert!(error.kind() == ErrorKind::Unavailable && error.explain().for_shell().contains("--endpoint"), "{error}");
 
     answer_with_a_proxys_page(0);
     assert_eq!(site.get("objects/b").await.unwrap_err().kind(), ErrorKind::NotFound);
@@ -227,7 +227,7 @@ async fn permanent_errors_say_what_to_fix_and_are_not_retried() {
     ] {
         proxy.set(move |_| Action::Reply(Response::error(status, code)));
         let error = site.get("objects/a").await.unwrap_err();
-        assert!(error.to_string().contains(advice), "{error}");
+        assert!(error.explain().for_shell().contains(advice), "{error}");
         assert_eq!((error.kind(), proxy.take_requests().len()), (kind, requests), "{error}");
     }
 }

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use backup::sites::TieringKey;
 use control::optional;
 use namespace::View;
-use types::{ErrorKind, Lin, Name, PolicySpec, SetDefinition, SetId, SiteId, SnapshotId, Target, Timestamp};
+use types::problem::Remedy;
+use types::{ErrorKind, Lin, Name, PolicySpec, SetDefinition, SetId, SiteId, SnapshotId, Target, Timestamp, text};
 use wire::{ErrorCode, Failure, v1};
 
 use crate::scan::{Filter, LocatedExtent, Scan};
@@ -125,16 +126,16 @@ impl Tiering {
 pub fn moved(progress: &Totals) -> Result<u64> {
     let v1::MoveReport { moved_bytes, damage, lacks_keys, .. } = progress.borrow().clone();
     if lacks_keys {
-        let message = "data keeps its replicas because the nodes lack the keys of its backup: run `holdfast policy update` \
-                       with the site's passphrase";
-        return Err(Failure::new(ErrorKind::Conflict, ErrorCode::NoObjectKey, message).into());
+        let message = "data keeps its replicas because the nodes lack the keys of its backup";
+        return Err(Failure::new(ErrorKind::Conflict, ErrorCode::NoObjectKey, message)
+            .remedy(Remedy::grant_policy_keys())
+            .into());
     }
     if damage.is_empty() {
         return Ok(moved_bytes);
     }
-    let message =
-        format!("data keeps its replicas because its backup is damaged ({damage}): run `holdfast repo verify`");
-    Err(Failure::new(ErrorKind::Corrupt, ErrorCode::Tiering, message).into())
+    let message = text!("data keeps its replicas because its backup is damaged ({})", damage);
+    Err(Failure::new(ErrorKind::Corrupt, ErrorCode::Tiering, message).remedy(Remedy::verify_site("SITE")).into())
 }
 
 /// Returns how many of the first blocks it takes to reach `bytes`; all if they do not.

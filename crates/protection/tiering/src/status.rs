@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use backup::sites::{ReadKey, TieringKey};
 use namespace::View;
 use serde::{Deserialize, Serialize};
+use types::problem::Problem;
 use types::{FileKind, Lin, Record, SnapshotId};
 use wire::v1;
 
@@ -14,7 +15,7 @@ use crate::scan::{LocatedExtent, Scan};
 
 /// Why passes failed, by subject: `policy NAME`, `pinned files` or `recovered files`. There is one such record.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Problems(pub BTreeMap<String, String>);
+pub struct Problems(pub BTreeMap<String, Problem>);
 
 impl Record for Problems {
     const KIND: &'static str = "tiering status";
@@ -44,7 +45,10 @@ pub fn status(view: &View, has_key: impl Fn(u64) -> bool) -> Result<v1::TieringS
             tiered_bytes: usage.bytes,
         });
     }
-    Ok(v1::TieringStatus { sites, problems: Problems::load(view)?.0 })
+    Ok(v1::TieringStatus {
+        sites,
+        problems: Problems::load(view)?.0.into_iter().map(|(subject, problem)| (subject, problem.into())).collect(),
+    })
 }
 
 /// Reports on an inode, given a view of the head. Blocks.

@@ -15,6 +15,7 @@ use namespace::{StoreError, View};
 use runtime::Clock;
 use runtime::metrics::{Gauge, Metrics};
 use tokio::time::Instant;
+use types::problem::Problem;
 use types::{
     Action, Condition, FreedReplica, NodeId, Policy, PolicySpec, RecordUpdate, Revision, SiteId, Snapshot, TieredUsage,
 };
@@ -55,7 +56,7 @@ enum Pass {
 }
 
 /// When a pass is due, and why it last failed.
-type PassStatus = (Instant, Option<String>);
+type PassStatus = (Instant, Option<Problem>);
 
 /// What a pass keeps for the next.
 #[derive(Default)]
@@ -217,7 +218,7 @@ impl TieringTask {
                 // Keys stay missing until an administrator acts, and the pass that finds it is complete.
                 let idle =
                     if failure.code == ErrorCode::NoObjectKey { (now - started) * IDLE_FACTOR } else { Duration::ZERO };
-                (now + interval.min(RETRY_DELAY).max(idle), (!is_busy).then(|| failure.message.to_string()))
+                (now + interval.min(RETRY_DELAY).max(idle), (!is_busy).then(|| failure.into()))
             }
         }
     }

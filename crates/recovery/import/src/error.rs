@@ -4,6 +4,7 @@ use cluster::ClusterError;
 use repo::RepoError;
 use thiserror::Error;
 use types::ErrorKind;
+use types::problem::Problem;
 use wire::{ErrorCode, Failure};
 
 /// A result whose error is an [`ImportError`], unless it names another.
@@ -13,12 +14,12 @@ pub type Result<T, E = ImportError> = std::result::Result<T, E>;
 #[derive(Debug, Error)]
 pub enum ImportError {
     /// The job is impossible as requested.
-    #[error("{message}")]
+    #[error("{problem}")]
     Rejected {
         /// The error's category.
         kind: ErrorKind,
         /// The reason, and what to do.
-        message: String,
+        problem: Problem,
     },
     /// This node cannot open the repository. Others may be able to.
     #[error(transparent)]
@@ -47,12 +48,23 @@ pub enum ImportError {
 }
 
 impl ImportError {
-    pub(crate) fn rejected(kind: ErrorKind, message: impl Into<String>) -> Self {
-        Self::Rejected { kind, message: message.into() }
+    pub(crate) fn rejected(kind: ErrorKind, problem: impl Into<Problem>) -> Self {
+        Self::Rejected { kind, problem: problem.into() }
     }
 
-    pub(crate) fn conflict(message: impl Into<String>) -> Self {
-        Self::rejected(ErrorKind::Conflict, message)
+    pub(crate) fn conflict(problem: impl Into<Problem>) -> Self {
+        Self::rejected(ErrorKind::Conflict, problem)
+    }
+
+    /// Returns the error with its remedies.
+    pub(crate) fn explain(&self) -> Problem {
+        match self {
+            Self::Rejected { problem, .. } => problem.clone(),
+            Self::Open(error) | Self::Repository(error) => error.explain(),
+            Self::Cluster(error) => error.explain(),
+            Self::Start(failure) => failure.clone().into(),
+            Self::Pruned | Self::NoGrant | Self::Superseded | Self::PromotionLost => self.to_string().into(),
+        }
     }
 
     pub(crate) fn is_damage(&self) -> bool {
@@ -82,13 +94,13 @@ impl ImportError {
             Self::PromotionLost => (ErrorKind::Conflict, ErrorCode::Restore),
             Self::NoGrant => (ErrorKind::Unavailable, ErrorCode::NoGrant),
         };
-        Failure::new(kind, code, self.to_string())
+        Failure::explained(kind, code, self.explain())
     }
 }
 
 impl From<roles::Refusal> for ImportError {
     fn from(refusal: roles::Refusal) -> Self {
-        Self::conflict(refusal.to_string())
+        Self::conflict(refusal.explain())
     }
 }
 

@@ -11,7 +11,8 @@ use control::optional;
 use namespace::View;
 use runtime::Seed;
 use serde::{Deserialize, Serialize};
-use types::{Account, Attributes, ErrorKind, FileKind, Lin, Name, QuotaState};
+use types::problem::{Remedy, Span};
+use types::{Account, Attributes, ErrorKind, FileKind, Lin, Name, QuotaState, text};
 use wire::{ErrorCode, Failure, v1};
 
 /// Paths that are listed; all are counted.
@@ -173,15 +174,22 @@ impl Growth {
                 let owner = match account {
                     Account::Directory(lin) => {
                         let path = live.directory_path(lin)?.unwrap_or_default();
-                        String::from_utf8_lossy(&path).replace(char::is_control, "?")
+                        Span::path(String::from_utf8_lossy(&path).replace(char::is_control, "?"))
                     }
-                    _ => cluster::accounts::read_directory(live)?.account_name(account),
+                    _ => Span::value(cluster::accounts::read_directory(live)?.account_name(account)),
                 };
-                let message = format!(
-                    "the {job} would bring {owner} to {needed} {unit}, but its quota is {limit}, so nothing was \
-                     changed: raise it with `holdfast quota set`, or choose a smaller path"
+                let message = text!(
+                    "the {} would bring {} to {} {}, but its quota is {}, so nothing was changed: raise \
+             it, or choose a smaller path",
+                    Span::value(job),
+                    owner,
+                    Span::value(needed),
+                    unit,
+                    limit
                 );
-                return Err(Failure::new(ErrorKind::OverQuota, ErrorCode::OverQuota, message).into());
+                return Err(Failure::new(ErrorKind::OverQuota, ErrorCode::OverQuota, message)
+                    .remedy(Remedy::raise_quota())
+                    .into());
             }
         }
         Ok(())

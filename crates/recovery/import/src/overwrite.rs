@@ -40,7 +40,7 @@ pub async fn compare(restorer: &Restorer, job: &mut Job, repository: &Repository
     let view = context.view().await?;
     match runtime::blocking(move || growth.check(&view, "restore")).await.map_err(wire::Failure::from) {
         Err(failure) if failure.kind == ErrorKind::OverQuota => {
-            return Err(ImportError::rejected(failure.kind, failure.message.to_string()));
+            return Err(ImportError::rejected(failure.kind, failure));
         }
         checked => checked.map_err(ClusterError::from)?,
     }

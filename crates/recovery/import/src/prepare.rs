@@ -11,17 +11,14 @@ use control::optional;
 use namespace::View;
 use repo::{BackupInfo, CommitKind, NewCommit, Omission, RepoError, Repository, Writer};
 use restore::sites::is_before;
-use types::{CommitReference, CommitTicket, ErrorKind, Generation, Incarnation, SiteState, Timestamp};
+use types::problem::{Problem, Remedy, Text};
+use types::{CommitReference, CommitTicket, ErrorKind, Generation, Incarnation, SiteState, Timestamp, text};
 
 use crate::grant::Grant;
 use crate::job::{Job, SPARE_LINS, Source};
 use crate::journal::{self, Promoted};
 use crate::{ImportContext, ImportError, Restorer, Result, configure, repeat, space};
 
-/// What to do about a recovery into a cluster that is not empty.
-pub const RECOVERY_ADVICE: &str = "recover into a new cluster, or use `holdfast restore --to-cluster`";
-/// The command that fetches a file which a recovery has left out. It names the backup, because later ones lack the file.
-pub const REFETCH_COMMAND: &str = "holdfast restore --kit KIT --backup NUMBER --path PATH --to-cluster PATH";
 /// The fewest LINs that a promotion leaves to the former primary, which may go on creating files until it notices.
 pub const SKIPPED_LINS: u64 = 1 << 38;
 /// The LINs that a recovery skips if it leaves out the end of a journal. A standby may have files with them.
@@ -34,7 +31,7 @@ pub async fn run(restorer: &Restorer, job: &mut Job, grant: &Grant) -> Result<Op
     let mut repository = grant.open(job, context).await?;
     // The request checked this too, but only since then are clients unable to write.
     let view = context.view().await?;
-    runtime::blocking(move || check_empty(&view, RECOVERY_ADVICE)).await?;
+    runtime::blocking(move || check_empty(&view, recovery_advice())).await?;
     job.sources = choose_sources(&repository, job.scope.until())?;
     let settings = read_configuration(&repository, &job.sources).await?;
     Box::pin(configure::check_ids(context, &settings)).await?;
@@ -157,7 +154,7 @@ pub fn inherit_checksum(site: &mut types::Site, earlier: Option<String>) {
 pub fn end_if_misconfigured(error: ImportError) -> ImportError {
     match error {
         ImportError::Repository(RepoError::Site(error)) if error.kind() == ErrorKind::InvalidRequest => {
-            ImportError::rejected(ErrorKind::InvalidRequest, format!("cannot adopt the repository: {error}"))
+            ImportError::rejected(ErrorKind::InvalidRequest, error.explain().context("cannot adopt the repository"))
         }
         error => error,
     }
@@ -168,8 +165,16 @@ fn adoption_error(error: RepoError) -> ImportError {
     if error.kind() != ErrorKind::Denied {
         return error.into();
     }
-    let advice = "repeat the command with credentials that may write, or rehearse with --no-adopt";
-    ImportError::rejected(ErrorKind::Denied, format!("cannot adopt the repository: {error}; {advice}"))
+    let problem = error.explain().context("cannot adopt the repository");
+    ImportError::rejected(
+        ErrorKind::Denied,
+        problem.with_remedies([Remedy::give_write_credentials(), Remedy::rehearse_recovery()]),
+    )
+}
+
+/// Returns what to do about a cluster that is not empty enough to be recovered.
+pub fn recovery_advice() -> Problem {
+    Text::from("recover into a new cluster").remedy(Remedy::restore_path())
 }
 
 /// Warns if the repository is not where its last owner had it. Without a kit for the new place, backups must wait for one.
@@ -186,7 +191,7 @@ fn check_location(job: &mut Job, configuration: &Configuration, has_kit: bool) {
     if !has_kit {
         job.site.state.kit_exported = false;
         let name = &saved.name;
-        job.warn(format!("no backup starts until you export a new kit: `holdfast repo kit {name} --output FILE`"));
+        job.warn(Text::from("no backup starts until you export a new kit").remedy(Remedy::export_kit(name)));
     }
 }
 
@@ -293,7 +298,7 @@ pub async fn check_owner(job: &Job, repository: &Repository) -> Result<(), RepoE
 }
 
 /// Fails unless the cluster is new. Restored inodes keep their LINs, so no trace of any other inode may exist.
-pub fn check_empty(view: &View, advice: &str) -> Result<()> {
+pub fn check_empty(view: &View, advice: impl Into<Problem>) -> Result<()> {
     let contents = [
         (view.usage().inodes > 1 || view.has_deferred_work(), "files"),
         (!view.snapshots()?.is_empty(), "snapshots"),
@@ -304,7 +309,9 @@ pub fn check_empty(view: &View, advice: &str) -> Result<()> {
     if found.is_empty() {
         return Ok(());
     }
-    Err(ImportError::conflict(format!("the cluster is not empty (it has {}): {advice}", found.join(", "))))
+    Err(ImportError::conflict(
+        advice.into().context(text!("the cluster is not empty (it has {})", Text::join(found, ", "))),
+    ))
 }
 
 /// Returns the newest backup of each policy up to the time `until`, newest first. An older backup never silently
@@ -322,11 +329,12 @@ pub fn choose_sources(repository: &Repository, until: Option<Timestamp>) -> Resu
     backups.sort_by_key(|backup| std::cmp::Reverse((backup.snapshot_time, backup.epoch)));
     let sources: Vec<_> = backups.into_iter().map(Source::of).collect();
     if sources.is_empty() {
-        let when = if until.is_some() { " at or before that time: see `holdfast repo list`" } else { "" };
+        let when = if until.is_some() { " at or before that time" } else { "" };
         let has_deleted = repository.manifest().backups.len() > repository.backups().len();
-        let deleted = if has_deleted { "; pass --deleted to use its deleted backups" } else { "" };
-        let partial = "if one was unfinished, `holdfast restore --partial` restores its files to a local directory";
-        let message = format!("the repository has no backups to recover from{when}{deleted}; {partial}");
+        let message = Problem::from(text!("the repository has no backups to recover from{}", when))
+            .with_remedies(until.map(|_| Remedy::list_repository()))
+            .with_remedies(has_deleted.then(Remedy::use_deleted_backups))
+            .remedy(Remedy::restore_unfinished_backup());
         return Err(ImportError::rejected(ErrorKind::NotFound, message));
     }
     Ok(sources)

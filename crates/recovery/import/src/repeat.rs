@@ -8,12 +8,12 @@ use control::job::shared::{self, Listed};
 use control::{StateError, optional};
 use namespace::View;
 use serde::{Deserialize, Serialize};
-use types::{Change, Lin, NAME_LENGTH_MAX, Name, Operation, SnapshotId, SnapshotState};
+use types::problem::{Problem, Remedy, Span};
+use types::{Change, Lin, NAME_LENGTH_MAX, Name, Operation, SnapshotId, SnapshotState, text};
 use wire::JobName;
 
 use crate::job::{Job, Recovery, RecoveryStage, Report, Scope, Source};
 use crate::plan::{Data, Item};
-use crate::prepare::REFETCH_COMMAND;
 use crate::{ImportContext, ImportError, Result};
 
 /// The name of the first snapshot, and the start of the others' names.
@@ -67,23 +67,33 @@ pub fn last_attempt(jobs: &[Listed<Job>]) -> Option<&Job> {
 /// `wanted` asks for other files, or a snapshot has been deleted.
 pub async fn repetition(context: &ImportContext, last: &Job, wanted: Job) -> Result<Job> {
     let name = JobName::restore(last.id);
-    let conflict = |message: String| Err(ImportError::conflict(message));
+    let conflict = |message: Problem| Err(ImportError::conflict(message));
     let choice =
         |job: &Job| (job.site.repository, job.scope.adopts(), job.scope.until(), job.scope.has_new_authority());
     if choice(&wanted) != choice(last) {
-        return conflict(format!(
-            "the cluster is not empty, because job {name} has recovered it from {}: to fetch the files that it left out, \
-             give that site's kit, and the same --at, --no-adopt and --new-authority",
-            last.site.url
-        ));
+        return conflict(
+            text!(
+                "the cluster is not empty, because job {} has recovered it from {}: to fetch the \
+             files that it left out, give that site's kit, and the same {}, {} and {}",
+                Span::job(&name),
+                Span::address(&last.site.url),
+                Span::setting("at"),
+                Span::setting("no-adopt"),
+                Span::setting("new-authority")
+            )
+            .into(),
+        );
     }
     let mut attempts = last.attempts().cloned().unwrap_or_default();
     for id in attempts.snapshots.clone() {
         if context.state.read(move |view| optional(view.at(id))).await?.is_none() {
-            return conflict(format!(
-                "job {name} cannot be repeated, because one of its snapshots {SNAPSHOT_NAME}* has been deleted: fetch the \
-                 files that it left out with `{REFETCH_COMMAND}`, then run `holdfast job dismiss {name}`"
-            ));
+            let text = text!(
+                "job {} cannot be repeated, because one of its snapshots {}* has been deleted: fetch \
+             the files that it left out, and then dismiss it",
+                Span::job(&name),
+                SNAPSHOT_NAME
+            );
+            return conflict(text.remedy(Remedy::restore_path()).remedy(Remedy::dismiss_job(&name)));
         }
     }
     let site = types::Site { url: wanted.site.url, settings: wanted.site.settings, ..last.site.clone() };
@@ -126,7 +136,7 @@ pub async fn avoid_taken_names(context: &ImportContext, job: &Job, mut items: Ve
         Ok::<_, namespace::Failure>((items, warnings))
     };
     let (items, warnings) = context.state.read(rename).await?;
-    context.update(job.id, |job| job.warn_all(&warnings)).await?;
+    context.update(job.id, |job| job.warn_all(warnings.clone())).await?;
     Ok(items)
 }
 

@@ -11,7 +11,8 @@ use namespace::View;
 use repo::{Interval, Omission, PrivateKey, Repository, Secret};
 use roles::{Event, Refusal, Role};
 use site::Credentials;
-use types::{Action, Epoch, ErrorKind, Generation, Lin, Name, Principal, Site, SiteId, UseKind};
+use types::problem::{Problem, Remedy, Span};
+use types::{Action, Epoch, ErrorKind, Generation, Lin, Name, Principal, Site, SiteId, UseKind, text};
 use wire::v1::start_restore_request::Scope as Requested;
 use wire::{InvalidMessage, JobName, RequestId, v1};
 
@@ -19,7 +20,6 @@ use crate::download::Download;
 use crate::grant::{Access, Grant};
 use crate::job::{Job, PathRestore, PathStage, Recovery, Scope, Source};
 use crate::plan::components;
-use crate::prepare::REFETCH_COMMAND;
 use crate::standby::{self, Standby};
 use crate::{ImportContext, ImportError, Result, parents, prepare, repeat};
 
@@ -154,11 +154,15 @@ impl ImportContext {
         let is_new_recovery = job.scope.is_recovery() && job.standby().is_none() && !job.is_repetition();
         if let Some(old) = recovered.filter(|_| is_new_recovery && view.usage().inodes > 1) {
             let name = JobName::restore(old.value.id);
-            let message = format!(
-                "the cluster is not empty, because job {name} has already recovered it: see `holdfast job wait {name}`, \
-                 fetch any files that it left out with `{REFETCH_COMMAND}`, and add any other sites with \
-                 `holdfast site adopt`"
-            );
+            let message = Problem::from(text!(
+                "the cluster is not empty, because job {} has already recovered it",
+                Span::job(&name)
+            ))
+            .with_remedies([
+                Remedy::wait_for_job(&name),
+                Remedy::restore_path(),
+                Remedy::adopt_other_sites(),
+            ]);
             return Err(ImportError::conflict(message));
         }
         job.id = jobs.first().map_or(1, |newest| newest.value.id + 1);
@@ -171,7 +175,7 @@ impl ImportContext {
 
     async fn path_job(&self, request: v1::RestorePath, site: Site, repository: &Repository) -> Result<Job> {
         let v1::RestorePath { backup, interval, path, destination, overwrite, dry_run, restore_permissions } = request;
-        let not_found = |message| ImportError::rejected(ErrorKind::NotFound, message);
+        let not_found = |message: String| ImportError::rejected(ErrorKind::NotFound, message);
         let info = repository.backups().iter().find(|info| info.epoch == Epoch(backup));
         let info = info.ok_or_else(|| not_found(format!("the repository has no backup {backup}")))?;
         let mut source = Source::of(info);
@@ -278,11 +282,13 @@ fn check_exclusion(job: &Job, running: &[&Job]) -> Result<()> {
     let message = match running.last() {
         Some(Job { scope: Scope::Standby(standby), site, .. }) if standby.role() != Role::Copying => {
             let policy = &standby.policy;
-            format!("this cluster is a standby, and follows policy {policy:?} at {}: promote it first", site.url)
+            format!("this cluster is a standby, and follows policy {policy:?} at {}: promote it first", site.url).into()
         }
         Some(Job { id, .. }) if has_recovery || running.len() >= RUNNING_MAX => {
             let name = JobName::restore(*id);
-            format!("job {name} is running: wait for it, or run `holdfast job cancel {name}`")
+            text!("job {} is running", Span::job(&name))
+                .remedy(Remedy::wait_for_job(&name))
+                .remedy(Remedy::cancel_job(&name))
         }
         _ => return Ok(()),
     };
@@ -293,10 +299,10 @@ fn check_exclusion(job: &Job, running: &[&Job]) -> Result<()> {
 fn check_destination(view: &View, job: &Job) -> Result<(Action, String)> {
     match &job.scope {
         Scope::Standby(_) => Ok((Action::FollowRepository, job.site.url.clone())),
-        _ if view.role()?.is_some() => Err(ImportError::conflict(UseKind::NotPrimary.to_string())),
+        _ if view.role()?.is_some() => Err(ImportError::conflict(UseKind::NotPrimary.explain())),
         Scope::Cluster(_) => {
             if !job.is_repetition() {
-                prepare::check_empty(view, prepare::RECOVERY_ADVICE)?;
+                prepare::check_empty(view, prepare::recovery_advice())?;
             }
             Ok((Action::RecoverCluster, job.site.url.clone()))
         }
@@ -316,6 +322,7 @@ fn check_absent(view: &View, parent: Lin, names: &[Name], destination: &[u8]) ->
         return Ok(());
     }
     let destination = String::from_utf8_lossy(destination);
-    let message = format!("{destination} already exists in the cluster: restore to a new path, or use --overwrite");
+    let message = text!("{} already exists in the cluster: restore to a new path", Span::path(destination))
+        .remedy(Remedy::overwrite_files());
     Err(ImportError::rejected(ErrorKind::AlreadyExists, message))
 }

@@ -11,7 +11,8 @@ use repo::{RepoError, Repository};
 use restore::archive::{self, RENEW_AFTER, RENEW_POLL};
 use roles::Role;
 use runtime::{Shutdown, blocking};
-use types::{Action, ErrorKind};
+use types::problem::{Problem, Remedy, Span};
+use types::{Action, ErrorKind, text};
 use wire::{ErrorCode, Failure, JobName, v1};
 
 use crate::copy::Transfer;
@@ -81,7 +82,7 @@ impl JobKind for Job {
         let job = Box::pin(runner.run()).await;
         let Some(End::Failed(Cause { reason, is_over_quota })) = job.end else { return Ok(job.into()) };
         let kind = if is_over_quota { ErrorKind::OverQuota } else { ErrorKind::Internal };
-        Err(JobError::Failed(Failure::new(kind, ErrorCode::Job, reason)))
+        Err(JobError::Failed(Failure::explained(kind, ErrorCode::Job, reason)))
     }
 }
 
@@ -146,15 +147,19 @@ impl Runner<'_> {
         tracing::warn!(job = self.id, %error, "restore failed on this node");
         let node = self.context.node;
         let is_permanent = error.is_permanent() && !seen.never_fails();
-        let advice = Box::pin(space::advice(self.context, seen, error)).await.unwrap_or_default();
+        let advice = Box::pin(space::advice(self.context, seen, error)).await;
         let way_out = match seen.role() {
-            Some(role @ Role::Promoting(_)) => {
-                format!("; repeat `holdfast cluster promote` with other credentials or --force, {}", role.advice())
+            Some(role @ (Role::Promoting(_) | Role::Returning)) => {
+                let is_promoting = role.promotion().is_some();
+                let repeat = is_promoting
+                    .then(|| [Remedy::give_write_credentials(), Remedy::promote_here(), Remedy::promote_anyway()]);
+                repeat.into_iter().flatten().chain(roles::Refusal::of(role).explain().remedies).collect()
             }
-            Some(role @ Role::Returning) => format!("; {}", role.advice()),
-            _ => String::new(),
+            _ => Vec::new(),
         };
-        let reason = format!("{error}{advice}{way_out}");
+        let reason = Problem::join([error.explain()].into_iter().chain(advice), "; ").with_remedies(way_out);
+        let name = self.context.state.peek(|view| Ok::<_, cluster::ClusterError>(view.node_subject(node)));
+        let name = name.unwrap_or_else(|_| Span::node(node));
         let record = |job: &mut Job| match job.work() == seen.work() {
             true if is_permanent => {
                 let is_over_quota = matches!(error, ImportError::Rejected { kind: ErrorKind::OverQuota, .. });
@@ -162,7 +167,7 @@ impl Runner<'_> {
             }
             true => {
                 job.queue.release(node);
-                job.problem = Some(format!("node {node}: {reason}"));
+                job.problem = Some(reason.clone().context(text!("node {}", name.clone())));
             }
             false => {}
         };
@@ -370,7 +375,7 @@ impl Runner<'_> {
             if job.work() == seen.work() && (job.queue.plan != Some(plan.summary) || is_repeated(job)) {
                 job.queue = Queue::new(plan.summary);
                 job.lin_offset.get_or_insert(offset);
-                job.warn_all(&plan.warnings);
+                job.warn_all(plan.warnings.clone());
             }
         };
         Ok(self.context.update(self.id, publish).await?.0)
@@ -421,7 +426,7 @@ impl Runner<'_> {
         if self.update(job, complete_unless_last).await? == Some(true) {
             let messages = self.reattach(job).await?;
             let complete = |job: &mut Job| {
-                job.warn_all(&messages);
+                job.warn_all(messages.clone());
                 job.complete(worker, unit, report);
             };
             self.update(job, complete).await?;

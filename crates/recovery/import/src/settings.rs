@@ -210,9 +210,8 @@ impl Successor {
                     .audited(Action::SetPlacement, format!("{path}: {}", pool.constraint));
                 step.messages.push(format!("the placement rule of {path} is back: {}", pool.constraint));
             } else {
-                step.messages.push(format!(
-                    "the pool of the former placement rule of {path} is gone: see `holdfast placement set`"
-                ));
+                step.messages
+                    .push(format!("the pool of the former placement rule of {path} is gone: set the rule again"));
             }
         }
         step.operations.push(update.into());

@@ -9,9 +9,10 @@ use cluster::balance::assume_offline_room;
 use cluster::data::PreviousBlocks;
 use placement::Topology;
 use repo::{Backup, ExtentRecord, FileRows, InodeRecord, InodeRow, RepoError, Repository, RowStream};
+use types::problem::{Problem, Remedy, Span, Text};
 use types::{
     Digest, ErasurePolicy, ErasureScheme, ErrorKind, FileKind, INLINE_LENGTH_MAX, Pool, PoolId, WritePriority,
-    rounded_bytes,
+    rounded_bytes, text,
 };
 
 use crate::copy::PARTS_IN_FLIGHT;
@@ -110,7 +111,7 @@ pub async fn check_recovery(
         let tiers = !job.scope.is_instant() && saved.policies.iter().any(|policy| policy.spec.tiers());
         shortage.in_cluster(tiers)
     } else if let Some(shortage) = room.shortage_while_reusing(demand, reuse.bytes.min(previous_bytes)) {
-        shortage.beside_previous(previous_bytes)
+        shortage.beside_previous(previous_bytes).into()
     } else {
         return Ok(());
     };
@@ -119,33 +120,44 @@ pub async fn check_recovery(
 
 /// A recall reads only from the sites, and the recovery would then delete the previous volumes unused.
 fn cannot_reuse_instantly(previous_bytes: u64) -> ImportError {
-    let message = format!(
-        "an instant recovery cannot reuse the {} that --reuse-volumes has kept: omit --instant, or {DELETE_PREVIOUS}",
-        rounded_bytes(previous_bytes)
+    let message = text!(
+        "an instant recovery cannot reuse the {} that the volumes have kept: omit {}, or {}",
+        Span::bytes(previous_bytes),
+        Span::setting("instant"),
+        DELETE_PREVIOUS
     );
     ImportError::rejected(ErrorKind::InvalidRequest, message)
 }
 
 /// Returns what to add to the error of a job that waits for space, if previous volumes or a standby's test hold some of it.
-pub async fn advice(context: &ImportContext, job: &Job, error: &ImportError) -> Option<String> {
+pub async fn advice(context: &ImportContext, job: &Job, error: &ImportError) -> Option<Problem> {
     let lacks_space = matches!(error, ImportError::Cluster(error) if error.kind() == ErrorKind::NoSpace);
     if let Some(name) = job.standby().and_then(|standby| standby.test_snapshot.as_ref()).filter(|_| lacks_space) {
-        return Some(format!("; `holdfast snapshot delete {name}` frees the space of the test's files"));
+        return Some(Text::from("the test's files take space").remedy(Remedy::delete_snapshot(name)));
     }
     let previous = context.host.previous_blocks().filter(|_| lacks_space && job.is_importing())?;
     let bytes = rounded_bytes(previous.stored_bytes().await.ok().filter(|bytes| *bytes > 0)?);
-    Some(format!("; the blocks of the lost cluster still take {bytes}: to let the job continue, {DELETE_PREVIOUS}"))
+    Some(
+        text!(
+            "the blocks of the lost cluster still take {}: to let the job continue, {}",
+            Span::value(bytes),
+            DELETE_PREVIOUS
+        )
+        .into(),
+    )
 }
 
 impl Shortage {
-    fn in_cluster(&self, tiers: bool) -> String {
-        format!(
-            "the data does not fit into this cluster: its replicas and shards need at least {}, and the volumes have room for \
-             {}; add nodes or disks, or choose fewer replicas or erasure coding with `holdfast pool set`, then repeat the command{}",
-            rounded_bytes(self.needed),
-            rounded_bytes(self.available),
-            if tiers { "; with --instant, the files of policies that tier stay at the site" } else { "" }
+    fn in_cluster(&self, tiers: bool) -> Problem {
+        text!(
+            "the data does not fit into this cluster: its replicas and shards need at least {}, \
+             and the volumes have room for {}; make room, then repeat the command",
+            Span::bytes(self.needed),
+            Span::bytes(self.available)
         )
+        .remedy(Remedy::add_disk())
+        .with_remedies([Remedy::join_node(), Remedy::use_less_redundancy()])
+        .with_remedies(tiers.then(Remedy::recover_instantly))
     }
 
     fn beside_previous(&self, previous_bytes: u64) -> String {

@@ -219,7 +219,7 @@ impl Fixture {
 
     async fn finish(&self) -> v1::RestoreJob {
         let job = self.wait(|job| job.finished.is_some()).await;
-        assert_eq!(job.phase(), RestorePhase::Finished, "{}", job.problem);
+        assert_eq!(job.phase(), RestorePhase::Finished, "{:?}", job.problem);
         job
     }
 
@@ -338,8 +338,8 @@ async fn only_files_that_every_site_has_lost_fail() {
     let job = fixture.finish().await;
     assert_eq!(fixture.restored(), ["first", "second"]);
     assert_eq!((job.failed, job.damaged), (1, 1));
-    assert!(job.failures[0].starts_with("/restored/third: "), "{:?}", job.failures);
-    assert!(job.warnings[0].contains("from other sites"), "{:?}", job.warnings);
+    assert!(job.failures[0].to_string().starts_with("/restored/third: "), "{:?}", job.failures);
+    assert!(job.warnings[0].to_string().contains("from other sites"), "{:?}", job.warnings);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -359,7 +359,7 @@ async fn a_job_waits_for_a_site_that_may_have_a_lost_block() {
     let other = Box::pin(repository(&fixture.path("b"), &[])).await;
     Files::real().rename(&fixture.path("b"), &fixture.path("unmounted")).unwrap();
     fixture.restore(&source, &[other]).await;
-    let waiting = fixture.wait(|job| !job.problem.is_empty() || job.finished.is_some()).await;
+    let waiting = fixture.wait(|job| job.problem.is_some() || job.finished.is_some()).await;
     assert_eq!(waiting.phase(), RestorePhase::Copying, "{waiting:?}");
     Files::real().rename(&fixture.path("unmounted"), &fixture.path("b")).unwrap();
     assert_eq!(fixture.finish().await.failed, 0);

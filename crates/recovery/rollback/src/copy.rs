@@ -14,6 +14,7 @@ use client::{
 use futures::future::BoxFuture;
 use futures::{StreamExt as _, stream};
 use import::permissions::{self, SHARED_BITS};
+use types::problem::Span;
 use types::{
     AttributeChanges, Attributes, Change, Content, Create, ErrorKind, FileKind, Lin, Name, NewInode, Removal,
     SnapshotId,
@@ -33,14 +34,14 @@ const CLONES_MAX: usize = 4;
 const FAILURES_MAX: usize = 100;
 
 /// What a restore from a snapshot has done so far.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Restored {
     /// The number of restored inodes of each type, and the total size of the files in bytes.
     pub counts: wire::v1::RestoreCounts,
     /// The number of paths that could not be restored. A directory counts once, whatever it contains.
     pub failed: u64,
     /// The first failed paths, each as `path: reason`.
-    pub failures: Vec<String>,
+    pub failures: Vec<wire::v1::Problem>,
 }
 
 /// A copy from a snapshot into the live file system that is in progress. Call [`TreeCopy::step`] until it returns
@@ -471,7 +472,7 @@ impl TreeCopy {
         }
         self.restored.failed += 1;
         if self.restored.failures.len() < FAILURES_MAX {
-            self.restored.failures.push(format!("{path}: {error}"));
+            self.restored.failures.push(error.explain().context(Span::path(path)).into());
         }
         Ok(())
     }

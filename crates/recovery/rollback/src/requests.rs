@@ -6,7 +6,8 @@ use control::job::Jobs;
 use import::in_place::undo_snapshot_name;
 use namespace::View;
 use runtime::Seed;
-use types::{ErrorKind, Principal, Snapshot, SnapshotId, UseKind, User, UserRole};
+use types::problem::{Remedy, Span};
+use types::{ErrorKind, Principal, Snapshot, SnapshotId, UseKind, User, UserRole, text};
 use wire::{ErrorCode, Failure, invalid_setting, v1};
 
 use crate::undo::{ChangedBy, Gaps};
@@ -67,7 +68,7 @@ impl SnapshotRestorer {
     async fn check_primary(&self) -> Result<()> {
         match self.state.read(|view| view.role()).await? {
             None | Some(types::ClusterRole::Testing { .. }) => Ok(()),
-            Some(_) => Err(Failure::new(ErrorKind::Conflict, ErrorCode::Restore, UseKind::NotPrimary.to_string())),
+            Some(_) => Err(Failure::explained(ErrorKind::Conflict, ErrorCode::Restore, UseKind::NotPrimary.explain())),
         }
     }
 
@@ -103,8 +104,9 @@ fn select_changes(view: &View, request: &v1::StartRollbackRequest) -> crate::Res
             _ if filter.uid.is_some() => {}
             Some(UserRole::Client | UserRole::Admin) => {}
             Some(role) => {
-                let reason = format!("user {user} has only the role {role}: select its changes with --changed-from");
-                return Err(invalid_setting(reason).into());
+                let reason = text!("user {} has only the role {}", Span::user(user), Span::value(role))
+                    .remedy(Remedy::select_by_address());
+                return Err(wire::refused_setting(reason).into());
             }
             None => filter.uid = Some(directory.require_uid(user)?),
         }

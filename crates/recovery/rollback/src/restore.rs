@@ -9,6 +9,7 @@ use control::job::{JobError, JobKind, Progress};
 use import::Provenance;
 use runtime::{OnError, Tasks};
 use serde::{Deserialize, Serialize};
+use types::problem::Problem;
 use types::{Action, ErrorKind, Operation, OperationError, SnapshotId, path_components};
 use wire::v1::{self, RestoreJob, RestorePhase, restore_job};
 use wire::{Failure, JobName};
@@ -94,7 +95,7 @@ impl JobKind for SnapshotRestore {
             total: Some(counts),
             failed,
             failures,
-            warnings,
+            warnings: warnings.into_iter().map(|warning| warning.or_code(wire::ErrorCode::Warning).into()).collect(),
             ..RestoreJob::default()
         })
     }
@@ -131,7 +132,7 @@ impl SnapshotRestore {
 
     /// Copies the tree. Returns the counts and failures, the notes on permissions, and a message for each export, quota or placement rule that
     /// was reattached to a directory restored at its original path.
-    async fn restore(&self, attempt: Attempt<'_>) -> Result<(Restored, Vec<String>), JobError> {
+    async fn restore(&self, attempt: Attempt<'_>) -> Result<(Restored, Vec<Problem>), JobError> {
         let Attempt { session, state, progress } = attempt;
         let parse = |path: &[u8]| FilePath::new(path.to_vec()).map_err(|error| job_error(error.into()));
         let source = parse(&self.path)?;
@@ -151,11 +152,14 @@ impl SnapshotRestore {
         }
         let mut messages = Vec::new();
         if let Some(safeguards) = restore.safeguards.take() {
-            messages = [safeguards.notes.lines(), safeguards.attached].concat();
+            messages = safeguards.notes.lines();
+            messages.extend(safeguards.attached.into_iter().map(Problem::opaque));
         }
         if path_components(&self.path).eq(path_components(&self.destination)) {
             let top = restore.created_parent.take().unwrap_or(destination);
-            messages.extend(reattach(state, Provenance::Snapshot(view), top.as_bytes()).await.map_err(Failure::from)?);
+            let reattached =
+                reattach(state, Provenance::Snapshot(view), top.as_bytes()).await.map_err(Failure::from)?;
+            messages.extend(reattached.into_iter().map(Problem::opaque));
         }
         let mut restored = restore.restored().clone();
         restored.failed += survey.failed;
@@ -173,5 +177,5 @@ pub fn job_error(error: ClientError) -> JobError {
     {
         return JobError::Interrupted(error.to_string());
     }
-    JobError::Failed(Failure::new(error.kind(), error.code(), error.to_string()))
+    JobError::Failed(Failure::explained(error.kind(), error.code(), error.explain()))
 }

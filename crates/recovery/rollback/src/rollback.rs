@@ -142,7 +142,7 @@ impl Rollback {
         let saved = live.at(snapshot).map_err(ClusterError::from).map_err(Failure::from)?;
         let versions = Versions { saved: saved.clone(), live, path, source, may_widen: self.restores_permissions };
         let mut plan = Box::pin(versions.compare_all(Matching::FollowRenames)).await?;
-        let permission_notes = plan.notes.lines();
+        let permission_notes = plan.notes.lines().into_iter().map(Into::into).collect();
         let checked = blocking(move || plan.check_quotas().map(|()| (plan.findings.differences, plan.moves))).await;
         let (differences, moves) = checked.map_err(Failure::from)?;
         // A repeated attempt may find no differences because an earlier one did all the work. It must still report the

@@ -5,7 +5,9 @@ use cluster::ReplicatedState;
 use import::Unreadable;
 use namespace::View;
 use runtime::blocking;
-use types::{FileKind, Lin, Name, SnapshotId};
+use types::problem::{Remedy, Span};
+use types::{FileKind, Lin, Name, SnapshotId, text};
+use wire::{ErrorCode, v1};
 
 use crate::Result;
 
@@ -22,7 +24,7 @@ pub struct Survey {
     /// The number of files that cannot be read in full. Their copies share their blocks, so the job fails to restore them.
     pub failed: u64,
     /// The first of those, each as `path: reason`.
-    pub failures: Vec<String>,
+    pub failures: Vec<v1::Problem>,
 }
 
 impl Survey {
@@ -83,10 +85,9 @@ impl Walk {
     fn fail(&mut self, path: &FilePath) {
         self.found.failed += 1;
         if self.found.failures.len() < LISTED_MAX {
-            self.found.failures.push(format!(
-                "{path}: some of its data in the snapshot cannot be read: take it from a backup, with `holdfast restore \
-                 --to-cluster --overwrite`"
-            ));
+            let text =
+                text!("{}: some of its data in the snapshot cannot be read: take it from a backup", Span::path(path));
+            self.found.failures.push(ErrorCode::Unreadable.problem(text).remedy(Remedy::restore_over_path()).into());
         }
     }
 }

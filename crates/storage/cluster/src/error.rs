@@ -8,6 +8,7 @@ use consensus::ConsensusError;
 use control::StateError;
 use runtime::FileError;
 use thiserror::Error;
+use types::problem::{Problem, Remedy};
 use types::{ErrorKind, NodeId, OperationError, Outcome, VolumeId};
 use wire::{ErrorCode, Failure};
 
@@ -82,6 +83,29 @@ impl ClusterError {
         Self::InvalidResponse { peer: "the state machine".to_owned(), reason }
     }
 
+    /// Returns the error with its remedies.
+    pub fn explain(&self) -> Problem {
+        let remedies = match self {
+            Self::Rpc(failure) => return failure.clone().into(),
+            Self::Operation(error) => return error.explain(),
+            Self::Consensus(ConsensusError::NoQuorum) => {
+                vec![Remedy::list_peer_addresses(), Remedy::force_new_cluster()]
+            }
+            Self::Consensus(ConsensusError::Stalled { .. } | ConsensusError::NoLeader { .. }) => {
+                vec![Remedy::show_nodes()]
+            }
+            Self::State(error) if error.damage().is_some() => {
+                vec![Remedy::wait_for_repair(), Remedy::salvage_metadata()]
+            }
+            Self::Volume(VolumeError::NotEmpty { .. }) => {
+                vec![Remedy::join_cluster(), Remedy::reuse_volumes(), Remedy::recover_cluster()]
+            }
+            Self::Volume(VolumeError::OtherCluster { .. }) => vec![Remedy::reuse_volumes()],
+            _ => Vec::new(),
+        };
+        Problem::opaque(self.to_string()).with_remedies(remedies)
+    }
+
     /// Returns the error's category.
     pub fn kind(&self) -> ErrorKind {
         match self {
@@ -120,7 +144,7 @@ impl From<ClusterError> for Failure {
             }
             _ => ErrorCode::Node,
         };
-        Self::new(error.kind(), code, error.to_string())
+        Self::explained(error.kind(), code, error.explain())
     }
 }
 

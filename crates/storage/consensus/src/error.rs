@@ -23,14 +23,10 @@ pub enum ConsensusError {
     #[error("no leader within {waited:?}: a majority of voters must be running and able to reach each other")]
     NoLeader { waited: Duration },
     /// Too many voters have long been unreachable. Nothing was proposed.
-    #[error(
-        "no quorum: this node cannot reach a majority of the voters. Start them, or list their addresses in \
-         `[network.peers]` if those have changed. If they are lost for good, restart one surviving node with \
-         `holdfastd --force-new-cluster`; see docs/runbooks.md"
-    )]
+    #[error("no quorum: this node cannot reach a majority of the voters, so files can be neither read nor changed")]
     NoQuorum,
     /// A message came from a member of the group that this one has replaced.
-    #[error("the sender belongs to a cluster that was replaced with --force-new-cluster")]
+    #[error("the sender belongs to a cluster that was replaced by a forced new one")]
     Superseded,
     /// The leader has called [`crate::Handle::expel`] for this member, whose process must end.
     #[error("this node has diverged from the cluster")]
@@ -38,7 +34,7 @@ pub enum ConsensusError {
     /// A leader exists, but it or this node made no progress before the deadline. Nothing was proposed.
     #[error(
         "no response within {waited:?}: the leader has lost its quorum, or it or this node is overloaded or has a hung \
-         disk; see `holdfast cluster status`"
+         disk"
     )]
     Stalled {
         /// The time waited.

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use namespace::{StoreError, View};
 use serde::{Deserialize, Serialize};
-use types::problem::{Remedy, Span};
+use types::problem::{Problem, Remedy, Span};
 use types::{
     Action, BlockId, Condition, ErrorKind, Principal, Record, RecordUpdate, Revision, Stored, Timestamp, text,
 };
@@ -34,6 +34,13 @@ pub enum Cause {
 }
 
 impl Cause {
+    /// Returns why `work`, such as `prunes`, is refused during a hold with this cause.
+    pub fn pauses(self, work: &str) -> Problem {
+        ErrorCode::Held
+            .problem(text!("the hold {} pauses {}", Span::value(self.id()), Span::value(work)))
+            .remedy(Remedy::list_holds())
+    }
+
     /// Returns the ID of the hold, which is also the name of its record.
     pub const fn id(self) -> &'static str {
         match self {
@@ -210,8 +217,7 @@ pub fn not_held(view: &View, mut blocks: Vec<BlockId>) -> Result<Vec<BlockId>, S
 /// `Conflict` if one does.
 pub async fn require_none(state: &(dyn State + 'static), work: &str) -> Result<(), Failure> {
     let Some(hold) = state.read(|view| Hold::widest(&view)).await? else { return Ok(()) };
-    let message = format!("the hold {} pauses {work}: see `holdfast cluster holds`", hold.cause.id());
-    Err(Failure::new(ErrorKind::Conflict, ErrorCode::InUse, message))
+    Err(Failure::explained(ErrorKind::Conflict, ErrorCode::InUse, hold.cause.pauses(work)))
 }
 
 /// Releases a hold, which lets the nodes delete the blocks that it has kept.
@@ -221,12 +227,12 @@ pub async fn require_none(state: &(dyn State + 'static), work: &str) -> Result<(
 pub async fn release(state: &(dyn State + 'static), principal: Principal, id: &str) -> Result<(), Failure> {
     let delete = |holds: Vec<Stored<Hold>>| {
         let Some(hold) = holds.iter().find(|hold| hold.name == id) else {
-            let message = format!("there is no hold {id:?}: `holdfast cluster holds` lists them");
-            return Err(Failure::new(ErrorKind::NotFound, ErrorCode::NoRecord, message));
+            let message = text!("there is no hold {}", Span::value(id)).remedy(Remedy::list_holds());
+            return Err(Failure::explained(ErrorKind::NotFound, ErrorCode::NoRecord, message));
         };
         Ok((RecordUpdate::default().delete::<Hold>(id, Condition::Unchanged(hold.modified)), ()))
     };
-    let by = By::user(principal, Action::DismissAlert, format!("hold {id}"));
+    let by = By::user(principal, Action::ReleaseHold, id.to_owned());
     state.transact(by, |view: &View| view.records::<Hold>(), delete).await
 }
 
@@ -262,6 +268,6 @@ mod tests {
         release(&*state, Principal::User(0), cause.id()).await.unwrap();
         finding(cause).hold_once(&*state, "report".to_owned()).await.unwrap();
         assert_eq!(release(&*state, Principal::User(0), cause.id()).await.unwrap_err().kind, ErrorKind::NotFound);
-        assert_eq!(cluster.audited(), ["alert.dismiss hold metadata_repaired"]);
+        assert_eq!(cluster.audited(), ["hold.release metadata_repaired"]);
     }
 }

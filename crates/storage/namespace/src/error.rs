@@ -63,17 +63,23 @@ pub enum DatabaseFault {
 }
 
 /// RocksDB errors can only be classified by message prefix. The first match wins.
-const PREFIXES: [(&str, DatabaseFault); 5] = [
+const PREFIXES: [(&str, DatabaseFault); 4] = [
     ("Corruption: ", DatabaseFault::Corruption),
     // A read-only open has found a truncated list of tables.
     ("Invalid argument: Column family not found", DatabaseFault::Corruption),
     ("IO error: No such file or directory", DatabaseFault::Corruption),
-    ("IO error: No space left on device", DatabaseFault::NoSpace),
     ("IO error: ", DatabaseFault::Io),
 ];
 
+/// The texts of `ENOSPC` and `EDQUOT`.
+const FULL_DISK: [&str; 2] = ["No space left on device", "Disk quota exceeded"];
+
 impl DatabaseFault {
     fn of(message: &str) -> Self {
+        // Where the errno's text stands depends on the call that has failed.
+        if message.starts_with("IO error: ") && FULL_DISK.iter().any(|text| message.contains(text)) {
+            return Self::NoSpace;
+        }
         let found = PREFIXES.into_iter().find(|(prefix, _)| message.starts_with(prefix));
         found.map_or(Self::Other, |(_, fault)| fault)
     }
@@ -90,10 +96,7 @@ impl DatabaseFault {
     /// Returns the remedy to append to the error message.
     const fn remedy(self) -> &'static str {
         match self {
-            Self::Corruption => {
-                ": the node rebuilds it from its Raft log or from another voter; if it cannot, stop it and run \
-                 `holdfastd --repair` as described in docs/runbooks.md"
-            }
+            Self::Corruption => ": the node rebuilds it from its Raft log or from another voter, if it can",
             Self::NoSpace => ": free up disk space and restart the node",
             Self::Io => ": repair or replace the disk and restart the node",
             Self::Other => "",
@@ -223,6 +226,11 @@ mod tests {
             ),
             ("IO error: No space left on device: While appending to file: /s/000012.sst", DatabaseFault::NoSpace),
             ("IO error: While pread offset 0 len 4096: /s/000012.sst: Input/output error", DatabaseFault::Io),
+            (
+                "IO error: While fallocate offset 0 len 9: /s/000012.log: No space left on device",
+                DatabaseFault::NoSpace,
+            ),
+            ("IO error: While appending to file: /s/000012.log: Disk quota exceeded", DatabaseFault::NoSpace),
             ("Resource busy: ", DatabaseFault::Other),
         ] {
             assert_eq!(DatabaseFault::of(message), fault, "{message}");

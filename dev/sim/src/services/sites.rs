@@ -234,7 +234,13 @@ impl Connection {
             Passage::LostReply => request.await.map(|_| ErrorKind::Unavailable)?,
         };
         let reason = "injected fault".to_owned();
-        Err(SiteError::Request { site: self.url.clone(), name: name.to_owned(), operation, kind, reason })
+        Err(SiteError::Request {
+            site: self.url.clone(),
+            name: name.to_owned(),
+            operation,
+            kind,
+            reason: Box::new(reason.into()),
+        })
     }
 
     async fn travel(&self) {

@@ -39,7 +39,12 @@ fn a_deleted_bucket_is_replaced_and_then_rebuilt_with_its_history() {
     f.cli.rows("fs rm /data/moved");
     f.cli.rows("fs get -r /data DIR/third");
     assert_eq!(f.back_up(0, &["site a", "bucket"]), "b c");
-    assert!(f.cli.rows("status")[0]["policies"][0]["warnings"][0].as_str().unwrap().starts_with("site a did not take"));
+    assert!(
+        f.cli.rows("status")[0]["policies"][0]["warnings"][0]["message"]
+            .as_str()
+            .unwrap()
+            .starts_with("site a did not take")
+    );
     f.restores("third", "--kit DIR/a.kit --kit DIR/b.kit");
     f.cli.run_json("repo drill --kit DIR/a.kit").assert_code(10).assert_stderr("bucket");
 

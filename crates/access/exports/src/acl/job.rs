@@ -8,7 +8,8 @@ use std::sync::Arc;
 use control::job::{self, JobError, JobKind, Progress};
 use namespace::{Accessor, View};
 use serde::{Deserialize, Serialize};
-use types::{Action, Change, Directory, ErrorKind, Export, FileKind, Lin, Name, Permissions, Principal};
+use types::problem::{Remedy, Span};
+use types::{Action, Change, Directory, ErrorKind, Export, FileKind, Lin, Name, Permissions, Principal, text};
 use wire::{ErrorCode, Failure, JobName, v1};
 
 use super::{Acls, Audience, Edit, commit, read};
@@ -173,11 +174,13 @@ impl EditTree {
             }
         }
         let Some((kind, first)) = first_failure else { return Ok(()) };
-        let message = format!(
-            "cannot change {failed} of the files, such as {first}. Remove the cause, and repeat the change with \
-             `holdfast fs acl` on those files"
+        let message = text!(
+            "cannot change {} of the files, such as {}. Remove the cause, and repeat the change \
+             on those files",
+            Span::value(failed),
+            first
         );
-        Err(Failure::new(kind, ErrorCode::FileError, message).into())
+        Err(Failure::new(kind, ErrorCode::FileError, message).remedy(Remedy::change_permissions()).into())
     }
 }
 

@@ -3,7 +3,8 @@
 use std::collections::VecDeque;
 
 use namespace::View;
-use types::{AccessList, Directory, Export, FileKind, Grant, Lin, Name, Permissions, Trustee, shell_word};
+use types::problem::{Problem, Remedy, Span};
+use types::{AccessList, Directory, Export, FileKind, Grant, Lin, Name, Permissions, Trustee, text};
 use wire::invalid_setting;
 
 use crate::Result;
@@ -26,7 +27,7 @@ fn limit(list: &AccessList, accounts: &Directory, trustee: Trustee) -> Permissio
 
 /// Names the new entries of a directory's list that its ACL refuses, and the removed ones that another entry makes up for.
 /// Also names what the change does to nested exports, and the hard links that escape it.
-pub fn on_change(view: &View, accounts: &Directory, root: Lin, before: &[Grant]) -> Result<Vec<String>> {
+pub fn on_change(view: &View, accounts: &Directory, root: Lin, before: &[Grant]) -> Result<Vec<Problem>> {
     let lists = view.access_lists()?;
     let mut warnings = Vec::new();
     let (Some(list), Some(acls)) = (lists.of(root), control::optional(Acls::read(view, root))?) else {
@@ -36,18 +37,17 @@ pub fn on_change(view: &View, accounts: &Directory, root: Lin, before: &[Grant])
     for grant in list.entries.iter().filter(|grant| !before.contains(grant)) {
         if !accounts.representative(grant.trustee).may(&acls.file, acls.access.as_ref(), grant.permissions) {
             let entry = text(accounts, *grant);
-            let command = widening(&path, &entry);
-            warnings.push(format!(
-                "the directory's own permissions give less than {entry}: to widen them, run `{command}`"
-            ));
+            let text = text!("the directory's own permissions give less than {}", Span::value(&entry));
+            warnings.push(text.remedy(Remedy::widen_permissions(&path, entry)));
         }
     }
     let is_removed = |old: &&Grant| list.entries.iter().all(|grant| grant.trustee != old.trustee);
     for &Grant { trustee, .. } in before.iter().filter(is_removed) {
         let permissions = limit(list, accounts, trustee);
         if permissions != Permissions::NONE {
-            warnings
-                .push(format!("the other entries still amount to {}", text(accounts, Grant { trustee, permissions })));
+            warnings.push(
+                format!("the other entries still amount to {}", text(accounts, Grant { trustee, permissions })).into(),
+            );
         }
     }
     warnings.extend(nested_refusals(view, accounts, list, before)?);
@@ -78,7 +78,7 @@ pub fn check_removals(view: &View, accounts: &Directory, export: &Export, allow:
 }
 
 /// Names the entries of nested lists that have lost their effect, because the files there follow the changed list.
-fn nested_refusals(view: &View, accounts: &Directory, list: &AccessList, before: &[Grant]) -> Result<Vec<String>> {
+fn nested_refusals(view: &View, accounts: &Directory, list: &AccessList, before: &[Grant]) -> Result<Vec<Problem>> {
     let former = AccessList { entries: before.to_vec(), ..list.clone() };
     let mut warnings = Vec::new();
     for nested in view.access_lists()?.enforced().filter(|nested| nested.directory != list.directory) {
@@ -91,22 +91,20 @@ fn nested_refusals(view: &View, accounts: &Directory, list: &AccessList, before:
             let had = limit(&former, accounts, grant.trustee) & grant.permissions;
             if !accounts.representative(grant.trustee).may(&acls.file, acls.access.as_ref(), had) {
                 let entry = text(accounts, *grant);
-                let command = widening(&path, &entry);
-                warnings.push(format!(
-                    "the files of {path} follow this list too: to keep {entry} in their export, run `{command}`"
-                ));
+                let text = text!(
+                    "the files of {} follow this list too, so their export no longer gives {}",
+                    Span::path(&path),
+                    Span::value(&entry)
+                );
+                warnings.push(text.remedy(Remedy::widen_permissions(&path, entry)));
             }
         }
     }
     Ok(warnings)
 }
 
-fn widening(path: &str, entry: &str) -> String {
-    format!("holdfast fs acl {} --set {} --recursive", shell_word(path), shell_word(entry))
-}
-
 /// Names the files that also have a name outside `root`. It searches level by level, and only the top of a large tree.
-pub fn crossing_links(view: &View, root: Lin) -> Result<Vec<String>> {
+pub fn crossing_links(view: &View, root: Lin) -> Result<Vec<Problem>> {
     let mut warnings = Vec::new();
     let mut pending = VecDeque::from([root]);
     let mut searched = 0;
@@ -116,7 +114,7 @@ pub fn crossing_links(view: &View, root: Lin) -> Result<Vec<String>> {
                 warnings.push(
                     "not all files were searched for hard links from outside, which this does not limit: \
                      `find -type f -links +1` on a mount shows the candidates"
-                        .to_owned(),
+                        .into(),
                 );
                 return Ok(warnings);
             }
@@ -128,7 +126,9 @@ pub fn crossing_links(view: &View, root: Lin) -> Result<Vec<String>> {
                     searched += 1;
                     if !view.is_beneath(parent, root)? {
                         let (inside, outside) = (path_of(view, directory, &entry.name)?, path_of(view, parent, &name)?);
-                        warnings.push(format!("{inside} is also {outside}, where only its own permissions protect it"));
+                        warnings.push(
+                            format!("{inside} is also {outside}, where only its own permissions protect it").into(),
+                        );
                         break;
                     }
                 }
@@ -145,7 +145,7 @@ fn path_of(view: &View, directory: Lin, name: &Name) -> Result<String> {
 
 /// Names the users to whom new ACL entries give more than the innermost list on `path` allows. A group is named only if the
 /// path ends at the list's directory, because the members of a folder's group are usually listed through another.
-pub fn unlisted(view: &View, accounts: &Directory, path: &[Lin], grants: &[Grant]) -> Result<Vec<String>> {
+pub fn unlisted(view: &View, accounts: &Directory, path: &[Lin], grants: &[Grant]) -> Result<Vec<Problem>> {
     let lists = view.access_lists()?;
     let Some(list) = path.iter().rev().find_map(|lin| lists.of(*lin)) else { return Ok(Vec::new()) };
     let is_top = path.last() == Some(&list.directory);
@@ -155,7 +155,8 @@ pub fn unlisted(view: &View, accounts: &Directory, path: &[Lin], grants: &[Grant
     };
     let warning = |grant: &Grant| {
         let entry = text(accounts, *grant);
-        format!("the access list of {} gives less than {entry}: see `holdfast export update --allow`", list.path)
+        text!("the access list of {} gives less than {}", Span::path(&list.path), Span::value(entry))
+            .remedy(Remedy::allow_user())
     };
     Ok(grants.iter().filter(is_limited).map(warning).collect())
 }

@@ -13,6 +13,7 @@ use std::time::Duration;
 use cluster::leases::Updated;
 use control::By;
 use namespace::View;
+use types::problem::Remedy;
 use types::{
     AUTHENTICATED_GID, AccessList, AccessLists, Acl, Action, Condition, Directory, Export, FormerAccessList, Grant,
     Lin, Permissions, Principal, RecordUpdate, Timestamp, Trustee, USERS_GID,
@@ -43,8 +44,8 @@ pub fn parse(accounts: &Directory, entries: &[v1::AclEntry]) -> Result<Vec<Grant
             && matches!(grant.permissions.bits(), 0 | 5 | 7)
     };
     if !grants.iter().all(is_valid) {
-        let rule = "an access list gives none, read or write to users, groups or everyone: set other entries with `holdfast fs acl`";
-        return Err(invalid_setting(rule).into());
+        let rule = "an access list gives none, read or write to users, groups or everyone: set other entries in the permissions of its files";
+        return Err(invalid_setting(rule).remedy(Remedy::change_permissions()).into());
     }
     Ok(grants)
 }
@@ -154,7 +155,7 @@ pub async fn set(context: &ExportContext, principal: Principal, export: &Export,
     };
     state(context).update(AccessLists::NAME, By::NODE, finish).await?;
     for warning in acl::read(context, move |view, accounts| advice::on_change(view, &accounts, root, &before)).await? {
-        wire::warning::add(&warning);
+        wire::warning::add(warning);
     }
     Ok(())
 }

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use thiserror::Error;
 
+use crate::problem::{Problem, Remedy, Span};
 use crate::{
     ADMINISTRATORS_GID, AUTHENTICATED_GID, Account, BUILT_IN_GROUPS, Credentials, DOMAIN_IDS, DomainAccount,
-    DomainMember, FormerId, LocalGroup, LocalUser, SmbDomain, Stored, Trustee,
+    DomainMember, FormerId, LocalGroup, LocalUser, SmbDomain, Stored, Trustee, text,
 };
 
 const DOMAIN_ADMINS_GID: u32 = *DOMAIN_IDS.start() + 512;
@@ -92,10 +93,7 @@ impl Names {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum UnknownAccount {
     /// No user or group has the name.
-    #[error(
-        "there is no {kind} {name:?}: see `holdfast {kind} list`{}",
-        if *.in_domain { ", or run `holdfast smb refresh` if it is new in the domain" } else { "" }
-    )]
+    #[error("there is no {kind} {name:?}")]
     Name {
         /// `user` or `group`.
         kind: &'static str,
@@ -107,6 +105,20 @@ pub enum UnknownAccount {
     /// The text does not have the form of a [`Trustee`].
     #[error("cannot grant permissions to {0:?}: expected user:NAME, group:NAME, everyone, owner or owning-group")]
     Malformed(String),
+}
+
+impl UnknownAccount {
+    /// Returns the error with its remedies.
+    pub fn explain(&self) -> Problem {
+        let Self::Name { kind, name, in_domain } = self else { return self.to_string().into() };
+        let (subject, list) = match *kind {
+            "group" => (Span::group(name.escape_debug()), Remedy::list_groups()),
+            _ => (Span::user(name.escape_debug()), Remedy::list_users()),
+        };
+        text!("there is no {} \"{}\"", *kind, subject)
+            .remedy(list)
+            .with_remedies(in_domain.then(Remedy::refresh_domain))
+    }
 }
 
 impl Directory {
@@ -437,7 +449,7 @@ mod tests {
             assert_eq!(directory.describe(directory.trustee(text).unwrap()), text);
         }
         assert_eq!(directory.trustee("ann"), Err(UnknownAccount::Malformed("ann".to_owned())));
-        let message = directory.trustee("group:ann").unwrap_err().to_string();
+        let message = directory.trustee("group:ann").unwrap_err().explain().for_shell();
         assert!(message.contains("no group \"ann\"") && message.contains("smb refresh"), "{message}");
     }
 }

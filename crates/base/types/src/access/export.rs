@@ -92,16 +92,16 @@ impl Default for Export {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum NfsRefusal {
     /// The export is only for clients with a certificate.
-    #[error("the export is not served over NFS: see `holdfast export update --nfs`")]
+    #[error("the export is not served over NFS")]
     Disabled,
     /// The address is in none of the client networks.
-    #[error("the address is not among the export's clients: see `holdfast export update --clients`")]
+    #[error("the address is not among the export's clients")]
     Address,
     /// Any user of the client machine could have sent the call.
-    #[error("the source port is not privileged: mount with `resvport`, or see `holdfast export update --insecure`")]
+    #[error("the source port is not privileged: mount with `resvport`, or allow that for the export")]
     Port,
     /// The address is in one of the blocked networks.
-    #[error("the address is blocked: see `holdfast export update --unblock`")]
+    #[error("the address is blocked")]
     Blocked,
 }
 

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::problem::Problem;
 use crate::{Epoch, Fence, JobId, Lin, NodeId, PolicyId, SetDefinition, SetId, SiteId, SnapshotId, Timestamp};
 
 /// A commit in a repository.
@@ -116,8 +117,8 @@ pub enum JobPhase {
     Committing(CommitTicket),
     /// The commit is in the repository.
     Succeeded(CommitReference),
-    /// The job failed with this message and committed nothing.
-    Failed(String),
+    /// The job failed for this reason and committed nothing.
+    Failed(Problem),
     /// An administrator cancelled the job.
     Cancelled,
 }
@@ -160,7 +161,7 @@ pub struct JobTotals {
     /// Their unreadable extents, by file and offset, sorted. Passed on to the policy; not sent to clients.
     pub unreadable: Vec<(Lin, u64)>,
     /// Problems that need attention but did not fail the job. Add to it with [`JobTotals::warn`].
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Problem>,
     /// The backups that expired when the job committed, oldest first.
     pub expired: Vec<Epoch>,
     /// When the uploads should end under the bandwidth limits, in wall clock time. Not sent to clients.
@@ -177,8 +178,8 @@ impl JobTotals {
     pub const WARNING_LENGTH_MAX: usize = 512;
 
     /// Records a warning, truncated if necessary. Duplicates and warnings beyond the limit are dropped.
-    pub fn warn(&mut self, mut warning: String) {
-        warning.truncate(warning.floor_char_boundary(Self::WARNING_LENGTH_MAX));
+    pub fn warn(&mut self, warning: impl Into<Problem>) {
+        let warning = warning.into().truncated(Self::WARNING_LENGTH_MAX);
         if self.warnings.len() < Self::WARNINGS_MAX && !self.warnings.contains(&warning) {
             self.warnings.push(warning);
         }

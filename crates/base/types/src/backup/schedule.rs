@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::named::named_enum;
+use crate::problem::Problem;
 use crate::{JobId, NodeId, PolicyId, Revision, ScheduleId, SnapshotId, Timestamp};
 
 /// A policy or a snapshot schedule, as the scheduler sees it.
@@ -138,8 +139,8 @@ pub struct RunFailure {
     pub at: Timestamp,
     /// Consecutive failures, including this one.
     pub count: u32,
-    /// The error message.
-    pub reason: String,
+    /// Why it failed.
+    pub reason: Problem,
     /// Whether a retry has yet to start.
     pub retry_pending: bool,
 }
@@ -206,6 +207,6 @@ pub enum ScheduledRun {
     /// Records that the run was rejected.
     Rejected {
         /// The error message.
-        reason: String,
+        reason: Problem,
     },
 }

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::CLONE_ALIGNMENT;
+use crate::problem::{Problem, Remedy, Span, Text};
 
 /// A stored code is unknown to this release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -160,7 +161,7 @@ impl Quantity {
             Self::LockStart => "lock at least one byte",
             Self::WholeLockStart => "lock the whole file",
             Self::Leases => "release some first",
-            Self::Lin => "run `holdfast repo check` on the repository",
+            Self::Lin => "check the repository for damage",
         }
     }
 }
@@ -239,24 +240,38 @@ numbered! {
     /// Earlier truncations of the file are still being processed.
     Truncations = 5, "truncations", "earlier truncations are still being processed; retry shortly";
     /// A cluster recovery is running.
-    Recovery = 6, "recovery", "the cluster is read-only until `holdfast cluster recover` has finished";
+    Recovery = 6, "recovery", "the cluster is read-only until its recovery has finished";
     /// It holds the only copy of tiered blocks.
-    Tiered = 7, "tiered", "it holds the only copy of tiered data; run `holdfast fs recall /` first";
+    Tiered = 7, "tiered", "it holds the only copy of tiered data";
     /// The pool is the default, or holds blocks.
     Data = 8, "data", "it is the default pool or still holds data";
     /// The snapshot is locked.
-    Locked = 9, "locked", "it is locked, and a lock can only be extended; `holdfast snapshot list` shows when it ends";
+    Locked = 9, "locked", "it is locked, and a lock can only be extended";
     /// The cluster is a standby, or has been demoted.
-    NotPrimary = 10, "not_primary", "the cluster is read-only, because it is not the primary; see `holdfast status`";
+    NotPrimary = 10, "not_primary", "the cluster is read-only, because it is not the primary";
     /// A standby is between two recovery points.
     Following = 11, "following", "the standby is applying changes; retry shortly";
     /// The clients of a standby read the snapshot.
     Served = 12, "served", "the clients of this standby read it";
     /// A standby is under test, and could not undo the change.
-    Test = 13, "test", "the end of the standby's test could not undo that: end it first with `holdfast cluster follow`";
+    Test = 13, "test", "the end of the standby's test could not undo that: end the test first";
 }
 
 impl UseKind {
+    /// Returns the reason, without its user, and what ends it.
+    pub fn explain(self) -> Problem {
+        let remedy = match self {
+            Self::Pinned | Self::RunningJob | Self::Commit | Self::Recovery => Some(Remedy::show_jobs()),
+            Self::Tiered => Some(Remedy::recall_files()),
+            Self::Locked => Some(Remedy::list_snapshots()),
+            Self::NotPrimary => Some(Remedy::show_status()),
+            Self::Test => Some(Remedy::finish_standby_test()),
+            _ => None,
+        };
+        let end = (self == Self::Test).then(Remedy::end_standby_test);
+        Problem::from(Text::from(Span::value(self))).with_remedies(remedy.into_iter().chain(end))
+    }
+
     /// Formats the reason together with the name or ID of the user, if any.
     pub(crate) fn by(self, user: &str) -> String {
         match self {

@@ -4,7 +4,7 @@ use crate::Quantity;
 
 /// A POSIX error number, as defined by Linux on x86-64 and ARM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Errno(i32);
+pub struct Errno(u16);
 
 impl Errno {
     /// Operation not permitted.
@@ -58,12 +58,12 @@ impl Errno {
 
     /// Returns the raw error number.
     pub const fn number(self) -> i32 {
-        self.0
+        self.0 as i32
     }
 
-    /// Wraps a raw error number; returns `None` unless it is positive.
+    /// Wraps a raw error number; returns `None` unless it is from 1 to 65535.
     pub fn from_number(number: i32) -> Option<Self> {
-        (number > 0).then_some(Self(number))
+        u16::try_from(number).ok().filter(|number| *number > 0).map(Self)
     }
 }
 

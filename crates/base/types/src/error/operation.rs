@@ -8,10 +8,11 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::detail::or_none;
+use crate::problem::{Problem, Remedy, Span, Text};
 use crate::{
     Account, BlockId, CloneFault, CommitPart, ConditionFault, ExtentFault, Fence, FileKind, HeldLock, JobId, JobStep,
     LeaseConflict, Lin, NameError, NodeId, PgId, PgVersion, PhaseFault, Quantity, RecordKind, Resource, SessionId,
-    UseKind,
+    UseKind, text,
 };
 
 /// The reason why the state machine rejected an operation.
@@ -160,9 +161,7 @@ pub enum OperationError {
     WrongPhase { job: JobId, step: JobStep, reason: PhaseFault },
     /// Backups to the site would be unrecoverable without its recovery kit
     /// (docs/protocols/protection-repository.md#write-only-nodes).
-    #[error(
-        "the recovery kit of site {site:?} has not been exported: run `holdfast repo kit {site} --output FILE` first"
-    )]
+    #[error("the recovery kit of site {site:?} has not been exported")]
     NoRecoveryKit { site: String },
     /// The node is not registered.
     #[error("node {node} does not exist")]
@@ -174,10 +173,7 @@ pub enum OperationError {
     #[error("directory {lin} is more than {limit} levels deep and cannot contain subdirectories")]
     TooDeep { lin: Lin, limit: u64 },
     /// The leader's clock is far from the time that the administrator gave.
-    #[error(
-        "the leader's clock (Unix time {seconds}) is far from the given time: check `holdfast cluster status` \
-         and the clocks"
-    )]
+    #[error("the leader's clock (Unix time {seconds}) is far from the given time")]
     TimeNotAccepted {
         /// The leader's clock, in seconds since the Unix epoch.
         seconds: i64,
@@ -340,7 +336,7 @@ pub enum OperationError {
         pg: PgId,
     },
     /// Another session has a conflicting lease. Not cached: the node recalls the lease and proposes the request again.
-    #[error("another client has not yet returned its lease on a directory: see `holdfast fs leases`, and retry")]
+    #[error("another client has not yet returned its lease on a directory: retry")]
     Leased(LeaseConflict),
     /// The request directly follows one that has to wait for a lease. Not cached: the node proposes it again.
     #[error("an earlier change is waiting for another client's lease: retry")]
@@ -373,4 +369,107 @@ pub enum OperationError {
     /// A client's link or rename would take an inode into or out of a directory with an access list (`EXDEV`).
     #[error("cannot move or link inode {lin} between directories with different access lists: copy it instead")]
     CrossesAccessList { lin: Lin },
+}
+
+impl OperationError {
+    /// Returns the error as people should read it, with its remedies.
+    ///
+    /// Unlike the message for logs, it leaves out the numbers of inodes: whoever made the request knows the path, and puts it first.
+    pub fn explain(&self) -> Problem {
+        let whole = || Problem::opaque(self.to_string());
+        match self {
+            Self::NoRecord { what, name } => {
+                text!("{} {} does not exist", Span::value(what), what.subject(name)).into()
+            }
+            Self::RecordExists { what, name } => {
+                text!("{} {} already exists", Span::value(what), what.subject(name)).into()
+            }
+            Self::InUse { what, name, by, user } => {
+                let text =
+                    text!("{} {} is in use: {}", Span::value(what), what.subject(name), Span::value(by.by(user)));
+                Problem { text, ..by.explain() }
+            }
+            Self::OverQuota { account, .. } => {
+                let owner = if let Account::Directory(_) = account {
+                    Text::from("the directory")
+                } else {
+                    Span::value(account).into()
+                };
+                self.explain_quota(owner).unwrap_or_else(whole)
+            }
+            Self::NoRecoveryKit { site } => whole().remedy(Remedy::save_kit(site)),
+            Self::TimeNotAccepted { .. } => whole().with_remedies([Remedy::show_nodes(), Remedy::synchronize_clocks()]),
+            Self::Leased(_) => whole().remedy(Remedy::list_leases()),
+            Self::OutOfRange { what: Quantity::Lin, .. } => whole().remedy(Remedy::check_repository()),
+            _ => self.about_file().map_or_else(whole, Problem::opaque),
+        }
+    }
+
+    /// Returns the error of an exceeded quota with the name of its owner, or `None` for any other error.
+    pub fn explain_quota(&self, owner: Text) -> Option<Problem> {
+        let &Self::OverQuota { account, resource, used, needed, limit } = self else { return None };
+        let amount =
+            |number| if resource == Resource::Bytes { Span::bytes(number) } else { Span::count(number, "file") };
+        let text = text!(
+            "quota exceeded for {}: it may hold {}, has {}, and needs {} more",
+            owner,
+            amount(limit),
+            amount(used),
+            amount(needed)
+        );
+        let raise = match account {
+            Account::Directory(_) => Remedy::raise_quota(),
+            _ => Remedy::list_quotas(),
+        };
+        Some(text.remedy(Remedy::delete_quota_files()).remedy(raise))
+    }
+
+    /// Words an error about a file without the file's number. These errors are frequent, so they stay plain strings.
+    fn about_file(&self) -> Option<String> {
+        let words = match self {
+            Self::NoEntry { name, .. } => return Some(format!("{name:?} does not exist")),
+            Self::EntryExists { name, .. } => return Some(format!("{name:?} already exists")),
+            Self::WrongKind { kind, .. } => {
+                return Some(format!("it is a {kind}, which does not support this operation"));
+            }
+            Self::NoXattr { name, .. } => return Some(format!("it has no extended attribute {name:?}")),
+            Self::XattrExists { name, .. } => return Some(format!("it already has extended attribute {name:?}")),
+            Self::Locked { held, .. } => return Some(format!("the file is locked: {held}")),
+            Self::NoInode { .. } => "the file or directory does not exist",
+            Self::NotDirectory { .. } => "it is not a directory",
+            Self::IsDirectory { .. } => "it is a directory",
+            Self::NotEmpty { .. } => "the directory is not empty",
+            Self::Cycle { .. } => "cannot move a directory into itself or one of its subdirectories",
+            Self::TooManyLinks { .. } => "the file has too many hard links",
+            Self::DirectoryLink { .. } => "cannot create a hard link to a directory",
+            Self::Unlinked { .. } => "it has been removed and cannot gain links or entries",
+            Self::AccessDenied { .. } => "permission denied",
+            Self::NotPermitted { .. } => "operation not permitted",
+            Self::CrossesQuota { .. } => {
+                "cannot move it across a directory quota boundary: copy it and remove the original"
+            }
+            Self::CrossesAccessList { .. } => {
+                "cannot move or link it between directories with different access lists: copy it instead"
+            }
+            _ => return None,
+        };
+        Some(words.to_owned())
+    }
+}
+
+impl RecordKind {
+    /// Returns the quoted name of a resource of this kind.
+    fn subject(self, name: &str) -> Text {
+        let name = name.escape_debug();
+        let span = match self {
+            Self::Snapshot => Span::snapshot(name),
+            Self::Site => Span::site(name),
+            Self::Policy => Span::policy(name),
+            Self::Pool => Span::pool(name),
+            Self::SnapshotSchedule => Span::schedule(name),
+            Self::Job | Self::PlacementGroup | Self::Volume | Self::VolumeOfNode => Span::value(name),
+            Self::File => Span::path(name),
+        };
+        text!("\"{}\"", span)
+    }
 }

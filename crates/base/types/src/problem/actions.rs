@@ -133,6 +133,43 @@ actions! {
          minute.",
         Means::Manual;
     WaitForRepair = wait_for_repair(), "Wait: the cluster repairs this by itself.", Means::Manual;
+    ShowStatus = show_status(), "Look at the status of the cluster, and at its alerts.",
+        Means::Command("holdfast status");
+    ShowNodes = show_nodes(), "Look at the state of the nodes, and bring back those that are down.",
+        Means::Command("holdfast cluster status");
+    ListHolds = list_holds(), "Look up what the hold keeps, and how it ends.",
+        Means::Command("holdfast cluster holds"), guide: "runbooks.md#held-blocks";
+    RecoverCluster = recover_cluster(), "If the cluster was replaced, recover it from its backup.",
+        Means::Command("holdfast cluster recover --kit FILE");
+    ListPeerAddresses = list_peer_addresses(),
+        "Start the voters. If their addresses have changed, list the new ones in the configuration of each node.",
+        Means::Manual, guide: "runbooks.md#lost-quorum";
+    CreateCluster = create_cluster(), "Create a cluster on this node.", Means::Command("holdfast cluster init");
+    JoinCluster = join_cluster(), "Join this node to a cluster, with a token from one of its nodes.",
+        Means::Command("holdfast cluster join TOKEN");
+    CreateJoinToken = create_join_token(), "Create a new join token on a node of the cluster.",
+        Means::Command("holdfast cluster token");
+    GiveJoinToken = give_join_token(), "Give a join token of the cluster that the node will join.",
+        Means::Option { subcommand: "node diagnose", option: "--token TOKEN" };
+    ReuseVolumes = reuse_volumes(),
+        "If the metadata of the cluster that wrote these disks is lost, start the node so that it keeps their \
+         blocks for a recovery.",
+        Means::Command("holdfastd --reuse-volumes"), guide: "runbooks.md";
+    AcceptInterruption = accept_interruption(), "Go on anyway. Files are then unavailable until the node is back.",
+        Means::Option { subcommand: "node maintenance", option: "--force" }, destructive: true;
+    GiveUpData = give_up_data(),
+        "If the disk is lost for good, go on and give up the data that only it has. That can then come back \
+         only from a backup.",
+        Means::Option { subcommand: "disk replace", option: "--accept-loss" },
+        destructive: true, guide: "runbooks.md#lost-blocks";
+    RewindClusterTime = rewind_cluster_time(), "If the given time is the current one, set the cluster's time back.",
+        Means::Option { subcommand: "cluster accept-time", option: "--rewind" };
+    SalvageMetadata = salvage_metadata(),
+        "If the node cannot rebuild its metadata by itself, stop it and repair the metadata. What cannot be \
+         read is lost.",
+        Means::Command("holdfastd --repair"), destructive: true, guide: "runbooks.md#damaged-metadata";
+    FinishFencing = finish_fencing(), "Heal or delete the files with lost blocks. The fenced node is then removed.",
+        Means::Command("holdfast fs damaged"), guide: "runbooks.md#lost-quorum";
 
     // Disks and pools
     RemountDisk = remount_disk(node: Node, disk: Disk),
@@ -181,6 +218,32 @@ actions! {
     DeletePlacementRule = delete_placement_rule(path: Path),
         "If the placement rule of {path} is no longer needed, delete it.",
         Means::Command("holdfast placement delete {path}");
+    ChangePool = change_pool(pool: Pool),
+        "Once there are enough nodes, choose the replicas or the erasure coding of the pool {pool} again.",
+        Means::Command("holdfast pool set {pool} --replicas COUNT");
+    UseLessRedundancy = use_less_redundancy(), "Choose fewer replicas, or erasure coding.",
+        Means::Command("holdfast pool set default --replicas COUNT");
+    LabelNode = label_node(), "Give the labels to the node that has taken its place.",
+        Means::Command("holdfast node update NODE --location NAME");
+    ListDisks = list_disks(), "List the disks, with their states and classes.", Means::Command("holdfast disk list");
+    ShowSpace = show_space(), "Look at what takes the space.", Means::Command("holdfast fs df");
+    ListPlacementRules = list_placement_rules(), "List the placement rules, and whether they are met.",
+        Means::Command("holdfast placement list");
+    AllowBestEffort = allow_best_effort(), "Let the rule give way while it cannot be met.",
+        Means::Option { subcommand: "placement set", option: "--best-effort" };
+    ReplaceADisk = replace_a_disk(), "To swap the drive of a disk, replace the disk.",
+        Means::Command("holdfast disk replace NODE DISK NEW");
+    RemoveADisk = remove_a_disk(node: Node), "Release the disk from {node}.",
+        Means::Command("holdfast disk remove {node} DISK");
+    RemoveDiskAcceptingLoss = remove_disk_accepting_loss(node: Node),
+        "If the pool has enough other nodes and space, first remove the disk from {node}. Its blocks are found \
+         again when it is added.",
+        Means::Command("holdfast disk remove {node} DISK --accept-loss"), destructive: true;
+    LowerReplicas = lower_replicas(pool: Pool), "Lower the number of replicas in the pool {pool}.",
+        Means::Command("holdfast pool set {pool} --replicas COUNT");
+    ChooseSmallerScheme = choose_smaller_scheme(pool: Pool),
+        "Choose a smaller erasure coding scheme for the pool {pool}, or none, and wait for the conversion.",
+        Means::Command("holdfast pool set {pool} --erasure SCHEME");
 
     // Files, snapshots and quotas
     ListDamagedFiles = list_damaged_files(), "List the damaged files, and the backups that have them.",
@@ -238,6 +301,49 @@ actions! {
         Means::Manual, guide: "semantics.md";
     DismissAlert = dismiss_alert(code: Value), "Once the files are in order again, dismiss this alert.",
         Means::Command("holdfast status --dismiss {code}");
+    RecallFiles = recall_files(), "Bring the tiered files back to the cluster's own disks.",
+        Means::Command("holdfast fs recall /");
+    RecallFromOtherSite = recall_from_other_site(),
+        "Bring the tiered files back from another site, with its recovery kit.",
+        Means::Command("holdfast fs recall / --kit FILE");
+    GrantTieringKeys = grant_tiering_keys(),
+        "Tier or recall the file with the site's passphrase, which gives the nodes the keys.",
+        Means::Command("holdfast fs recall PATH");
+    AcceptEncryptedFiles = accept_encrypted_files(),
+        "If the files are meant to look like that, accept them or their directories.",
+        Means::Command("holdfast status --dismiss ransomware_suspected --accept PATH");
+    RaiseQuota = raise_quota(), "Raise the quota, or delete files that count towards it.",
+        Means::Command("holdfast quota set PATH --bytes SIZE");
+    RemoveDirectory = remove_directory(), "Move that directory away, or remove it, and restore again.",
+        Means::Command("holdfast fs rm -r PATH");
+    DeleteSnapshot = delete_snapshot(snapshot: Snapshot),
+        "Delete the snapshot {snapshot}, which frees the space that only it keeps.",
+        Means::Command("holdfast snapshot delete {snapshot}");
+    SetPlacement = set_placement(), "Set the placement rule again.",
+        Means::Command("holdfast placement set PATH --class CLASS");
+    ChangePermissions = change_permissions(), "Change the permissions of the files.",
+        Means::Command("holdfast fs acl PATH --set ENTRY");
+    RestorePermissions = restore_permissions(),
+        "To give the former access back, repeat the rollback or restore with its permissions.",
+        Means::Option { subcommand: "snapshot rollback", option: "--restore-permissions" };
+    SelectByAddress = select_by_address(), "Select the changes by the address that they came from.",
+        Means::Option { subcommand: "snapshot rollback", option: "--changed-from ADDRESS" };
+    ListSnapshots = list_snapshots(), "List the snapshots, with the ends of their locks.",
+        Means::Command("holdfast snapshot list");
+    ListLeases = list_leases(), "If that persists, look up which client has the lease.",
+        Means::Command("holdfast fs leases");
+    ListQuotas = list_quotas(), "Look at the quotas, and raise the one that is exhausted.",
+        Means::Command("holdfast quota list");
+    RollBackPath = roll_back_path(), "To replace it instead, roll it back to the snapshot.",
+        Means::Command("holdfast snapshot rollback SNAPSHOT PATH");
+    ListOpenFiles = list_open_files(), "List the open files, with the IDs of those who have them open.",
+        Means::Command("holdfast fs open");
+    CloseOpenFile = close_open_file(holder: Value), "Close the files that {holder} has open.",
+        Means::Command("holdfast fs open --close {holder}");
+    HealLostData = heal_lost_data(), "Bring the lost data back from a backup, or delete the file.",
+        Means::Command("holdfast repo heal --site SITE"), guide: "runbooks.md#lost-blocks";
+    MoveAside = move_aside(path: Path, former: Path), "For a new home, rename {path} to {former}.",
+        Means::Command("holdfast fs mv {path} {former}");
 
     // Sites and backups
     AllowHttp = allow_http(), "If the network to the store is trusted, allow unencrypted HTTP.",
@@ -301,6 +407,100 @@ actions! {
         "If this cluster is the one to keep, take over the site {site} with its recovery kit. No other cluster can \
          then write to it.",
         Means::Command("holdfast site adopt {site} --kit FILE"), destructive: true;
+    SaveKit = save_kit(site: Site), "Export the recovery kit of the site {site}, and keep it away from the cluster.",
+        Means::Command("holdfast repo kit {site} --output FILE");
+    AdoptOwnSite = adopt_own_site(site: Site),
+        "Adopt the site {site} with its recovery kit, to resume the backups there.",
+        Means::Command("holdfast site adopt {site} --kit FILE");
+    TakeBackSite = take_back_site(),
+        "If this cluster is the one to keep, take the site back with its recovery kit. That keeps the newer \
+         backups, but no other cluster can then write there.",
+        Means::Command("holdfast site adopt SITE --kit FILE"), destructive: true;
+    StartNewestImage = start_newest_image(),
+        "If this cluster was reverted to an earlier image, start the newest one instead. If another copy of it \
+         still runs, retire this one.",
+        Means::Manual, guide: "runbooks.md";
+    SetSiteLocation = set_site_location(site: Site), "Say where the site {site} is.",
+        Means::Command("holdfast site update {site} --location NAME");
+    SetSiteOrganization = set_site_organization(site: Site), "Say who runs the site {site}.",
+        Means::Command("holdfast site update {site} --organization NAME");
+    UpdateSiteCredentials = update_site_credentials(site: Site),
+        "If the credentials of the site {site} are wrong or missing, set them again.",
+        Means::Command("holdfast site update {site} --credentials-file FILE");
+    GiveCredentials = give_credentials(), "Give credentials for the store.",
+        Means::Option { subcommand: "site add", option: "--credentials-file FILE" };
+    UseRegion = use_region(region: Value), "Use the region {region}.",
+        Means::Option { subcommand: "site add", option: "--region {region}" };
+    TrustSiteAuthority = trust_site_authority(),
+        "If the store's certificate is from a private authority, give that authority's certificate.",
+        Means::Option { subcommand: "site add", option: "--ca-file FILE" };
+    UseChecksum = use_checksum(checksum: Value), "Try the checksum {checksum} for uploads.",
+        Means::Option { subcommand: "site add", option: "--checksum {checksum}" };
+    FreeSiteSpace = free_site_space(),
+        "Enlarge the site, or prune it. Deleted backups keep their space until they are purged.",
+        Means::Manual, guide: "runbooks.md#a-full-site";
+    AddOtherSite = add_other_site(), "If the site is lost for good, add another one.",
+        Means::Command("holdfast site add NAME URL");
+    MovePolicies = move_policies(), "To back up elsewhere, move the policies to another site.",
+        Means::Command("holdfast policy update POLICY --site SITE");
+    RemoveSite = remove_site(site: Site), "Once no policy uses the site {site}, remove it.",
+        Means::Command("holdfast site remove {site}");
+    RebuildSite = rebuild_site(site: Site),
+        "Copy the backups to the site {site} from another site, with the recovery kit of that one.",
+        Means::Command("holdfast site rebuild {site} --kit FILE");
+    MoveSite = move_site(site: Site, url: Address),
+        "Move the site {site} to {url} with its recovery kit, and with the same settings.",
+        Means::Command("holdfast site move {site} {url} --kit FILE");
+    AcceptOlderSite = accept_older_site(site: Site),
+        "If the newest backups at the site {site} are lost for good, continue without them, by moving the site \
+         to its own address.",
+        Means::Command("holdfast site move {site} URL --kit FILE --accept-older"), destructive: true;
+    AcceptOlderCopy = accept_older_copy(), "If the newest backups are lost for good, continue without them.",
+        Means::Option { subcommand: "site move", option: "--accept-older" }, destructive: true;
+    UseNewAddress = use_new_address(url: Address), "Use a newer recovery kit, or give the new address {url}.",
+        Means::Option { subcommand: "restore", option: "--url {url}" };
+    ReadOldLocation = read_old_location(),
+        "To read the outdated copy anyway, say so.",
+        Means::Option { subcommand: "restore", option: "--old-location" };
+    ListPassphrases = list_passphrases(),
+        "Check that no passphrase has come back which you removed after the copy was made.",
+        Means::Command("holdfast repo key list --kit FILE");
+    CheckRepository = check_repository(), "Check the repository for damage.",
+        Means::Command("holdfast repo check --kit FILE");
+    ListRepository = list_repository(), "List the backups that can be read.",
+        Means::Command("holdfast repo list --kit FILE");
+    ListBackups = list_backups(site: Site), "List the backups at the site {site}.",
+        Means::Command("holdfast backup list --site {site}");
+    ListDeletedBackups = list_deleted_backups(site: Site),
+        "List the deleted backups that the site {site} has not purged yet.",
+        Means::Command("holdfast backup list --site {site} --deleted");
+    ReleaseBackup = release_backup(backup: Value),
+        "Release the hold on the backup {backup}.",
+        Means::Command("holdfast backup release {backup}");
+    DeleteBackup = delete_backup(backup: Value, site: Site),
+        "Finish the deletion of the backup {backup} at the site {site}.",
+        Means::Command("holdfast backup delete {backup} --site {site}");
+    RunFullBackup = run_full_backup(policy: Policy),
+        "Start a backup of the policy {policy} that uploads everything again.",
+        Means::Command("holdfast backup run {policy} --full");
+    AcceptShrunk = accept_shrunk(policy: Policy),
+        "If the files were removed on purpose, back up the policy {policy} without them.",
+        Means::Command("holdfast backup run {policy} --accept-shrunk");
+    ChangePolicyPaths = change_policy_paths(), "If the path is no longer needed, give the policy its other paths.",
+        Means::Command("holdfast policy update POLICY PATH");
+    GrantPolicyKeys = grant_policy_keys(),
+        "Save the policy again with the site's passphrase, which gives the nodes the keys.",
+        Means::Command("holdfast policy update POLICY");
+    VerifyMoreData = verify_more_data(site: Site),
+        "To read everything within 30 days, verify 4% of the data at the site {site} every day.",
+        Means::Command("holdfast repo verify {site} --every 1d --read-data 4%");
+    ListSites = list_sites(), "List the sites, and adopt those that await it.", Means::Command("holdfast site list");
+    AdoptOtherSites = adopt_other_sites(), "Add any other site with its recovery kit.",
+        Means::Command("holdfast site adopt SITE --kit FILE");
+    ListPolicies = list_policies(), "Look at the backup policies, and resume or create one.",
+        Means::Command("holdfast policy list");
+    ReplaceSiteCredentials = replace_site_credentials(), "If this cluster has the same credentials, replace them.",
+        Means::Command("holdfast site update SITE --credentials-file FILE");
 
     // Restores and standbys
     MoveClients = move_clients(), "Move the clients to the new primary, unless an intruder has promoted it.",
@@ -324,6 +524,82 @@ actions! {
         Means::Command("holdfast cluster promote");
     ForcePromotion = force_promotion(), "Only if the new primary is lost for good, make this cluster writable again.",
         Means::Command("holdfast cluster promote --force"), destructive: true, guide: "standby.md";
+    OverwriteFiles = overwrite_files(), "To replace the files that are there, choose to overwrite them.",
+        Means::Option { subcommand: "restore", option: "--overwrite" };
+    RestoreEarlierPoint = restore_earlier_point(time: Value), "Restore the last recovery point before the gap.",
+        Means::Option { subcommand: "restore", option: "--at {time}" };
+    ListBackupFiles = list_backup_files(), "List the files in the backup.",
+        Means::Command("holdfast repo ls --kit FILE");
+    RestoreUnfinished = restore_unfinished(backup: Value),
+        "Restore the files that the unfinished backup {backup} has, to a local directory.",
+        Means::Command("holdfast restore --partial --backup {backup} --kit FILE DIR");
+    FetchFromBackup = fetch_from_backup(backup: Value),
+        "Restore each missing path from the backup {backup}. For a directory, a dry run with overwriting lists \
+         what it lacks.",
+        Means::Command("holdfast restore --kit KIT --backup {backup} --path PATH --to-cluster PATH");
+    FetchFromJournal = fetch_from_journal(policy: Policy, time: Value),
+        "Restore each missing path from the later changes of the policy {policy}. For a directory, a dry run \
+         with overwriting lists what it lacks.",
+        Means::Command("holdfast restore --kit KIT --policy {policy} --at {time} --path PATH --to-cluster PATH");
+    RestorePath = restore_path(), "Restore the missing paths from a backup into this cluster.",
+        Means::Command("holdfast restore --kit KIT --backup NUMBER --path PATH --to-cluster PATH");
+    RestoreOverPath = restore_over_path(), "Restore the path from a backup, over what is there.",
+        Means::Command("holdfast restore --kit KIT --path PATH --to-cluster PATH --overwrite");
+    RestoreUnfinishedBackup = restore_unfinished_backup(),
+        "If a backup was unfinished, restore its files to a local directory.",
+        Means::Command("holdfast restore --kit FILE --partial DIR");
+    RepeatRecovery = repeat_recovery(), "Repeat the recovery, to fetch what has become readable.",
+        Means::Command("holdfast cluster recover --kit FILE");
+    ThawObjects = thaw_objects(), "Repeat the restore, and have it thaw the archived objects.",
+        Means::Option { subcommand: "restore", option: "--thaw" };
+    UseDeletedBackups = use_deleted_backups(), "Use the backups that are deleted, but not purged yet.",
+        Means::Option { subcommand: "cluster recover", option: "--deleted" };
+    RecoverEarlier = recover_earlier(), "Recover to an earlier time.",
+        Means::Option { subcommand: "cluster recover", option: "--at TIME" };
+    RecoverInstantly = recover_instantly(),
+        "Recover instantly, so that the files of policies that tier stay at the site.",
+        Means::Option { subcommand: "cluster recover", option: "--instant" };
+    RehearseRecovery = rehearse_recovery(), "To rehearse without write access, recover without adopting the site.",
+        Means::Option { subcommand: "cluster recover", option: "--no-adopt" };
+    ChoosePolicy = choose_policy(), "Choose the policy to follow.",
+        Means::Option { subcommand: "cluster follow", option: "--policy NAME" };
+    FollowWithKit = follow_with_kit(), "Follow the repository with its recovery kit.",
+        Means::Command("holdfast cluster follow --kit FILE");
+    ResumeFollowing = resume_following(), "Follow the primary again. That discards the changes of a test.",
+        Means::Command("holdfast cluster follow"), destructive: true;
+    PromoteHere = promote_here(), "Make this cluster the primary.",
+        Means::Command("holdfast cluster promote"), destructive: true, guide: "standby.md";
+    PromoteWithoutSites = promote_without_sites(),
+        "Make this cluster writable without its sites. It then makes no backups until they are adopted.",
+        Means::Command("holdfast cluster promote --no-adopt"), destructive: true, guide: "standby.md";
+    PromoteApart = promote_apart(),
+        "Make this cluster writable without its sites, and with a new certificate authority. It then makes no \
+         backups until they are adopted.",
+        Means::Command("holdfast cluster promote --no-adopt --new-authority"), destructive: true, guide: "standby.md";
+    PromoteAnyway = promote_anyway(),
+        "Make this cluster writable although another cluster may be, or although it lacks the last changes.",
+        Means::Command("holdfast cluster promote --force"), destructive: true, guide: "standby.md";
+    StartStandbyTest = start_standby_test(), "Make this standby writable for a rehearsal.",
+        Means::Command("holdfast cluster promote --test");
+    DemoteCluster = demote_cluster(), "Make this cluster read-only.", Means::Command("holdfast cluster demote");
+    GiveWriteCredentials = give_write_credentials(), "Give credentials that may write to the site.",
+        Means::Option { subcommand: "cluster promote", option: "--credentials-file FILE" };
+    DemoteAnyway = demote_anyway(),
+        "Go on without those mounts. They then move their unsent changes to their rescue directories.",
+        Means::Option { subcommand: "cluster demote", option: "--force" }, destructive: true;
+    KeepPartialStandby = keep_partial_standby(job: Job),
+        "To make this cluster writable with the files that it has so far, cancel the job {job}.",
+        Means::Command("holdfast job cancel {job}"), destructive: true;
+    ListPrimaryDamage = list_primary_damage(), "On the primary, list the damaged files.",
+        Means::Command("holdfast fs damaged");
+    RecoverOutdatedCopy = recover_outdated_copy(), "A recovery from the outdated copy must not adopt it.",
+        Means::Option { subcommand: "cluster recover", option: "--no-adopt" };
+    ReturnToOutdatedCopy = return_to_outdated_copy(),
+        "If the new place is lost for good, continue without its newer backups, by moving the site back.",
+        Means::Command("holdfast site move SITE URL --kit FILE --accept-older"), destructive: true;
+    RestorePathAsOf = restore_path_as_of(),
+        "If the job says that the files are as of a time, restore the missing paths as of that time instead.",
+        Means::Command("holdfast restore --kit KIT --at TIME --path PATH --to-cluster PATH");
 
     // Accounts, exports and addresses
     EnableBilling = enable_billing(), "To get invoices and sponsor slots, turn billing on.",
@@ -350,6 +626,95 @@ actions! {
     ShowAddress = show_address(address: Address),
         "Look up why no node can take the address {address}, and remove that obstacle on one of them.",
         Means::Command("holdfast address show {address}"), guide: "addresses.md";
+    UseNodeSocket = use_node_socket(), "Do this in a shell on a node, as root.",
+        Means::Option { subcommand: "cluster status", option: "--socket PATH" };
+    SetPassword = set_password(), "Set a new password for each of these users.",
+        Means::Command("holdfast user passwd NAME");
+    UnblockUsers = unblock_users(), "Unblock those users who should have access.",
+        Means::Command("holdfast user unblock NAME");
+    RenewCertificates = renew_certificates(), "Issue a new certificate for each user who needs one.",
+        Means::Command("holdfast user renew NAME --output DIR");
+    RecreateUsers = recreate_users(), "Give a role again to those users who should have one.",
+        Means::Command("holdfast user create NAME --role ROLE");
+    ShowUsers = show_users(), "Look at what these users may do.", Means::Command("holdfast user show NAME");
+    RevokeCertificates = revoke_certificates(), "Revoke the users whose certificates must not work.",
+        Means::Command("holdfast user revoke NAME");
+    AddToGroups = add_to_groups(), "If the permissions of a file deny such a group, add the user to it again.",
+        Means::Command("holdfast group add GROUP NAME");
+    DropCodeRequirement = drop_code_requirement(), "If that was not intended, stop requiring one-time codes.",
+        Means::Command("holdfast user require-code off");
+    ReviewExports = review_exports(), "Look at who may use each of these exports.",
+        Means::Command("holdfast export show EXPORT");
+    ReopenExports = reopen_exports(), "Open the exports that are still needed.",
+        Means::Command("holdfast export update EXPORT --unblock 0.0.0.0/0 --unblock ::/0");
+    ServeOverNfs = serve_over_nfs(),
+        "Turn NFS on for each export that should have it, and allow unprivileged ports if its clients need that.",
+        Means::Command("holdfast export update EXPORT --nfs");
+    ServeOverSmb = serve_over_smb(export: Export), "If {export} should be shared, turn SMB on.",
+        Means::Command("holdfast export update {export} --smb");
+    ListUsers = list_users(), "List the users.", Means::Command("holdfast user list");
+    ListGroups = list_groups(), "List the groups.", Means::Command("holdfast group list");
+    RefreshDomain = refresh_domain(), "After a change in the domain, fetch its users and groups again.",
+        Means::Command("holdfast smb refresh");
+    BlockHost = block_host(), "Block the address of the host at each export.",
+        Means::Command("holdfast export update EXPORT --block ADDRESS");
+    UnblockHost = unblock_host(export: Export),
+        "If the host should have access to {export} again, unblock its address.",
+        Means::Command("holdfast export update {export} --unblock ADDRESS");
+    AdmitHost = admit_host(export: Export),
+        "If the host should have access to {export}, add its network to the export's clients.",
+        Means::Command("holdfast export update {export} --clients NETWORKS");
+    AllowUser = allow_user(), "Allow the user or a group in the export's access list.",
+        Means::Command("holdfast export update EXPORT --allow ENTRY");
+    CreateAdmin = create_admin(), "Create another admin first.",
+        Means::Command("holdfast user create NAME --role admin");
+    CreateUser = create_user(user: User), "Create the user {user}.", Means::Command("holdfast user create {user}");
+    CreateClient = create_client(), "Create the client on its own, with a certificate.",
+        Means::Command("holdfast user create NAME --role client --export EXPORT --output DIR");
+    ShowUserAccess = show_user_access(user: User), "Look up what {user} has created or changed.",
+        Means::Command("holdfast user access {user}");
+    RevokeWithCreations = revoke_with_creations(user: User),
+        "Revoke {user}, together with what that admin has created.",
+        Means::Command("holdfast user revoke {user} --cascade");
+    BlockUser = block_user(user: User), "Block {user} from all files.", Means::Command("holdfast user block {user}");
+    UnblockUser = unblock_user(user: User), "If {user} should have access, unblock the user.",
+        Means::Command("holdfast user unblock {user}");
+    ShowUser = show_user(user: User), "Look at the account of {user}.", Means::Command("holdfast user show {user}");
+    SetUserPassword = set_user_password(user: User), "Set a new password for {user}.",
+        Means::Command("holdfast user passwd {user}");
+    DeleteUser = delete_user(user: User), "Delete the user {user}.", Means::Command("holdfast user delete {user}");
+    DeleteGroup = delete_group(group: Group), "Delete the group {group}.",
+        Means::Command("holdfast group delete {group}");
+    RemoveMember = remove_member(group: Group, user: User), "Remove {user} from the group {group}.",
+        Means::Command("holdfast group remove {group} {user}");
+    ReuseId = reuse_id(), "If it is the same person or group, take over the former ID, with its files and permissions.",
+        Means::Option { subcommand: "user create", option: "--reuse-id" };
+    UseNewId = use_new_id(), "Otherwise start with a new ID, and without the former files.",
+        Means::Option { subcommand: "user create", option: "--new-id" };
+    MakeFileAdmin = make_file_admin(), "Make the user an administrator of all files instead.",
+        Means::Option { subcommand: "user create", option: "--file-admin" };
+    ListAddresses = list_addresses(), "List the floating addresses.", Means::Command("holdfast address list");
+    CreateAddress = create_address(), "Create the floating address first.",
+        Means::Command("holdfast address create ADDRESS --interface NAME");
+    ListExports = list_exports(), "Look at the state of the exports and their SMB servers.",
+        Means::Command("holdfast export list");
+    JoinDomain = join_domain(), "Join the cluster to a domain.",
+        Means::Command("holdfast smb join DOMAIN --user NAME");
+    LeaveDomain = leave_domain(), "Leave the present domain first.", Means::Command("holdfast smb leave");
+    ReplaceDomain = replace_domain(), "Once the owners of those files have been changed, replace the former domain.",
+        Means::Option { subcommand: "smb join", option: "--replace-domain" }, destructive: true;
+    ProtectParent = protect_parent(path: Path), "Let everyone else only read {path}.",
+        Means::Command("holdfast fs acl {path} --only everyone=read --only owning-group=read");
+    WidenPermissions = widen_permissions(path: Path, entry: Value), "Give {entry} in {path} and everything below it.",
+        Means::Command("holdfast fs acl {path} --set {entry} --recursive");
+    NameAllWhoKeepAccess = name_all_who_keep_access(), "Name everyone who keeps access.",
+        Means::Option { subcommand: "fs acl", option: "--only ENTRY" };
+    ForcePermissions = force_permissions(), "Make the change anyway.",
+        Means::Option { subcommand: "fs acl", option: "--force" };
+    CheckAccess = check_access(), "Check who may use a file.", Means::Command("holdfast fs access PATH --user NAME");
+    ListSlots = list_slots(), "List the sponsor slots and their bookings.", Means::Command("holdfast link slot list");
+    OfferSlot = offer_slot(), "The owner of the link can offer a sponsor slot.",
+        Means::Command("holdfast link slot offer LINK --price AMOUNT");
 
     // Jobs, notifications and the audit
     ShowJob = show_job(job: Job), "Look at the errors of the job {job}, remove their cause, and start it again.",
@@ -365,4 +730,7 @@ actions! {
         Means::Command("holdfast audit");
     EnlargeFileAudit = enlarge_file_audit(size: Value), "Let the file audit grow to {size}.",
         Means::Command("holdfast audit --files --set-size {size}");
+    CancelJob = cancel_job(job: Job), "If the job {job} need not finish, cancel it.",
+        Means::Command("holdfast job cancel {job}");
+    ShowJobs = show_jobs(), "List the running and recent jobs.", Means::Command("holdfast job list");
 }

@@ -19,6 +19,7 @@ mod remedy;
 mod tests;
 mod text;
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use bytes::Bytes;
@@ -32,6 +33,11 @@ use crate::encoding;
 
 /// The first byte of a problem's binary encoding, unless that is a plain sentence. It never occurs in UTF-8.
 const STRUCTURED: u8 = 0xff;
+
+/// The extension of a request whose caller may not see the names of files. Its errors and warnings lose their paths and opaque
+/// details, whichever method it calls.
+#[derive(Clone, Copy, Debug)]
+pub struct HidesFileNames;
 
 /// A problem in the form in which it is stored, such as a note of a job.
 ///
@@ -53,17 +59,30 @@ impl Problem {
         Self { text: Text::from(text.into()), ..Self::default() }
     }
 
-    /// Adds a remedy after the present ones.
-    #[must_use]
-    pub fn remedy(mut self, remedy: Remedy) -> Self {
-        self.remedies.push(remedy);
-        self
+    /// Joins problems into one, which has the first code among them, and each of their remedies once.
+    pub fn join(parts: impl IntoIterator<Item = Self>, separator: &'static str) -> Self {
+        let add = |all: Self, Self { code, text, remedies }| {
+            Self { text: Text::join([all.text, text], separator), ..all }.or_code(code).with_remedies(remedies)
+        };
+        parts.into_iter().fold(Self::default(), add)
     }
 
-    /// Adds remedies after the present ones.
+    /// Sets the code, unless a cause that is more specific has set one.
+    #[must_use]
+    pub fn or_code(self, code: impl fmt::Display) -> Self {
+        if self.code.is_empty() { Self { code: code.to_string(), ..self } } else { self }
+    }
+
+    /// Adds a remedy, as [`Self::with_remedies`] does.
+    #[must_use]
+    pub fn remedy(self, remedy: Remedy) -> Self {
+        self.with_remedies([remedy])
+    }
+
+    /// Adds the remedies that are new after the present ones, but keeps the destructive ones last.
     #[must_use]
     pub fn with_remedies(mut self, remedies: impl IntoIterator<Item = Remedy>) -> Self {
-        self.remedies.extend(remedies);
+        Remedy::merge(&mut self.remedies, remedies);
         self
     }
 
@@ -81,11 +100,44 @@ impl Problem {
         Self { text: self.text.truncated(length_max), ..self }
     }
 
+    /// Returns the things that the text or a remedy names, each once.
+    pub fn subjects(&self) -> Vec<&Span> {
+        let arguments = self.remedies.iter().flat_map(|remedy| &remedy.arguments).filter(|span| span.is_subject());
+        let mut seen = BTreeSet::new();
+        self.text.subjects().chain(arguments).filter(|span| seen.insert(*span)).collect()
+    }
+
+    /// Returns the problem as it is worded for a shell: its text, and an indented line for each remedy.
+    pub fn for_shell(&self) -> String {
+        let remedies = self.remedies.iter().map(|remedy| ["\n  ", &remedy.for_shell()].concat());
+        std::iter::once(self.text.for_shell()).chain(remedies).collect()
+    }
+
     /// Returns the problem without paths and opaque details, for a caller who may not see the names of files.
     #[must_use]
     pub fn for_viewer(&self) -> Self {
         let remedies = self.remedies.iter().map(Remedy::for_viewer).collect();
         Self { code: self.code.clone(), text: self.text.for_viewer(), remedies }
+    }
+}
+
+/// Makes a problem without a code or remedies from anything that converts to a [`Text`].
+macro_rules! from_texts {
+    ($($source:ty),+) => {
+        $(impl From<$source> for Problem {
+            fn from(text: $source) -> Self {
+                Self { text: text.into(), ..Self::default() }
+            }
+        })+
+    };
+}
+
+from_texts!(Text, String, &'static str);
+
+impl Text {
+    /// Returns a problem with this text and a remedy, but no code yet.
+    pub fn remedy(self, remedy: Remedy) -> Problem {
+        Problem::from(self).remedy(remedy)
     }
 }
 

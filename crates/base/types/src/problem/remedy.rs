@@ -57,6 +57,16 @@ pub enum Means {
 }
 
 impl Remedy {
+    /// Appends the remedies that `all` lacks, and moves the destructive ones to the end.
+    pub fn merge(all: &mut Vec<Self>, more: impl IntoIterator<Item = Self>) {
+        for remedy in more {
+            if !all.contains(&remedy) {
+                all.push(remedy);
+            }
+        }
+        all.sort_by_key(Self::is_destructive);
+    }
+
     /// Returns the action, unless only another release knows it.
     pub fn known_action(&self) -> Option<Action> {
         Action::ALL.iter().copied().find(|action| action.definition().name == self.action)

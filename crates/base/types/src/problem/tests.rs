@@ -81,3 +81,21 @@ fn truncated_text_keeps_the_kinds_of_what_is_left() {
     let text = text!("{} is {}", Span::node("nas1"), Span::path("/äö")).truncated(12);
     assert_eq!(text, text!("{} is {}", Span::node("nas1"), Span::path("/ä")));
 }
+
+#[test]
+fn joined_problems_keep_each_remedy_once_and_the_destructive_ones_last() {
+    let first = Text::from("a").remedy(Remedy::accept_loss()).remedy(Remedy::list_jobs());
+    let second = Text::from("b").remedy(Remedy::list_jobs()).remedy(Remedy::add_disk()).or_code("full");
+    let joined = Problem::join([first, second], "; ");
+    assert_eq!(joined.code, "full");
+    assert_eq!(joined.remedies, [Remedy::list_jobs(), Remedy::add_disk(), Remedy::accept_loss()]);
+}
+
+#[test]
+fn shell_shows_a_setting_as_an_option_and_a_remedy_as_a_command() {
+    let worded = text!("{} is too large", Span::setting("keep-daily")).remedy(Remedy::list_jobs()).for_shell();
+    assert!(
+        worded.starts_with("--keep-daily is too large\n  ") && worded.ends_with("`holdfast job list`."),
+        "{worded}"
+    );
+}

@@ -208,6 +208,11 @@ impl Text {
         self.0.iter().map(hide).collect()
     }
 
+    /// Returns the text as it is worded for a shell, in which a setting is an option.
+    pub fn for_shell(&self) -> String {
+        self.0.iter().flat_map(|span| [if span.kind == Kind::Setting { "--" } else { "" }, &span.text]).collect()
+    }
+
     /// Returns the text with its instants in a time zone, to the minute: `2027-01-04 21:30 CET`.
     pub fn in_zone(&self, zone: &jiff::tz::TimeZone) -> String {
         let local =

@@ -12,7 +12,7 @@ message!(
     Export: name, id, root, path, clients, read_only, root_squash, nfs, insecure, smb_address, smb_encrypt,
     smb_no_caching, audit_reads, blocked, block_suspects, no_snapshots, homes, recycle_bin;
     blank: current_path, etag, smb_host, smb_node, smb_problem, smb_warning, allow, has_access_list,
-    limited_by_acl, effective_access
+    limited_by_acl, effective_access, smb_remedies
 );
 
 field!(Network as String, |network| network.to_string(), |field, text| address(field, &text));

@@ -10,6 +10,13 @@ impl ErrorCode {
         Problem { code: self.as_str().to_owned(), text: text.into(), remedies: Vec::new() }
     }
 
+    /// Returns a problem without paths and opaque details. If that leaves no words, the meaning of its code takes their place.
+    pub fn redacted(problem: &Problem) -> Problem {
+        let shown = problem.for_viewer();
+        let meaning = Self::of(problem).meaning().filter(|_| problem.text.is_opaque());
+        Problem { text: Text::join(meaning.map(Text::from).into_iter().chain([shown.text]), " "), ..shown }
+    }
+
     /// Returns the code of a note or warning.
     pub fn of(problem: &Problem) -> Self {
         Self::from_name(&problem.code)

@@ -13,9 +13,10 @@ use tonic::codegen::http;
 use tonic::server::{Grpc, ServerStreamingService, StreamingService};
 use tonic::service::Routes;
 use tonic::{Request, Status, Streaming};
+use types::problem::HidesFileNames;
 
 use super::codec::{Outgoing, Protobuf, decode};
-use crate::{MESSAGE_LENGTH_MAX, RpcResult};
+use crate::{Failure, MESSAGE_LENGTH_MAX, RpcResult};
 
 /// The method of service `T` that answers requests of type `Q` with `R`.
 type Handler<T, Q, R> = for<'a> fn(&'a T, Request<Q>) -> BoxFuture<'a, RpcResult<R>>;
@@ -96,6 +97,12 @@ fn grpc<T: Send + 'static>(codec: Protobuf<T>, length_max: usize) -> Grpc<Protob
     Grpc::new(codec).max_decoding_message_size(length_max).max_encoding_message_size(MESSAGE_LENGTH_MAX)
 }
 
+fn without_file_names(reply: RpcResult<Responses>) -> RpcResult<Responses> {
+    let redact = |status: Status| Status::from(Failure::from(status).for_viewer());
+    crate::warning::redact();
+    Ok(reply.map_err(redact)?.map(|responses| responses.map_err(redact).boxed()))
+}
+
 fn only(response: Outgoing) -> Responses {
     stream::iter([Ok(response)]).boxed()
 }
@@ -117,8 +124,10 @@ impl<Received: Send + 'static> Erased<Received> {
             let service = Arc::clone(&service);
             Box::pin(async move {
                 let (metadata, extensions, received) = request.into_parts();
+                let hides_names = extensions.get::<HidesFileNames>().is_some();
                 let request = Request::from_parts(metadata, extensions, parse(received)?);
-                handler(&service, request).await.map(|response| response.map(into_stream))
+                let reply = handler(&service, request).await.map(|response| response.map(into_stream));
+                if hides_names { without_file_names(reply) } else { reply }
             })
         }))
     }
@@ -141,5 +150,36 @@ impl<Q> StreamingService<Q> for Erased<Streaming<Q>> {
 
     fn call(&mut self, request: Request<Streaming<Q>>) -> Reply {
         self.0(request)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use types::ErrorKind;
+
+    use super::*;
+    use crate::ErrorCode;
+
+    fn telling_error() -> Status {
+        Failure::new(ErrorKind::NotFound, ErrorCode::NoEntry, "cannot open /hr/pay".to_owned()).into()
+    }
+
+    #[tokio::test]
+    async fn errors_of_any_method_and_of_its_stream_are_redacted_if_the_request_is_marked() {
+        let failing: Handler<(), (), ()> = |(), _| Box::pin(async { Err(telling_error()) });
+        let streaming: Handler<(), (), ()> = |(), _| Box::pin(async { Ok(tonic::Response::new(())) });
+        for (handler, is_marked) in [(failing, false), (failing, true), (streaming, false), (streaming, true)] {
+            let method =
+                Erased::<()>::new(&Arc::new(()), Ok, handler, |()| stream::iter([Err(telling_error())]).boxed());
+            let mut request = Request::new(());
+            if is_marked {
+                request.extensions_mut().insert(HidesFileNames);
+            }
+            let status = match method.0(request).await {
+                Ok(response) => response.into_inner().next().await.unwrap().err().unwrap(),
+                Err(status) => status,
+            };
+            assert_eq!(format!("{:?}", Failure::from(status)).contains("pay"), !is_marked);
+        }
     }
 }

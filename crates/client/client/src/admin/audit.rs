@@ -6,7 +6,7 @@ use crate::{Client, Result};
 
 impl Client {
     /// Blocks or unblocks a user. Returns warnings about what a block does not prevent.
-    pub async fn block_user(&self, name: &str, blocked: bool) -> Result<Vec<String>> {
+    pub async fn block_user(&self, name: &str, blocked: bool) -> Result<Vec<v1::Problem>> {
         let action = if blocked { "block the user" } else { "unblock the user" };
         let request = v1::BlockUserRequest { name: name.to_owned(), blocked };
         Ok(call!(self, action, file_audit.block_user(request)).await?.warnings)

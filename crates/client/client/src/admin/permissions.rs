@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use types::ErrorKind;
+use types::problem::{Problem, Remedy, Span, Text};
+use types::{ErrorKind, text};
 use wire::v1;
 
 use crate::{Client, Result, printable};
@@ -25,7 +26,10 @@ impl Client {
     pub async fn refused_open_files(&self, path: Bytes) -> Vec<v1::OpenFile> {
         let listing = self.open_files(v1::ListOpenFilesRequest { path, local: false }).await.unwrap_or_default();
         if listing.truncated || !listing.unreachable_nodes.is_empty() {
-            self.warn("not all open files were checked, and SMB clients keep those: see `holdfast fs open`");
+            self.warn(
+                Text::from("not all open files were checked, and SMB clients keep those")
+                    .remedy(Remedy::list_open_files()),
+            );
         }
         let mut refused = Vec::new();
         for file in listing.files {
@@ -49,20 +53,27 @@ impl Client {
             let user = printable(actor.unwrap_or_default().user.as_bytes());
             let file = printable(&path);
             if before.iter().any(|old| old.id == id && old.path == path) {
-                self.warn(&format!("{user} still has {file} open over SMB: see `holdfast fs open --close {id}`"));
+                self.warn(
+                    text!("{} still has {} open over SMB", Span::user(user), Span::path(file))
+                        .remedy(Remedy::close_open_file(id)),
+                );
             } else if ended.insert(id.clone()) {
                 match self.close_open_file(v1::CloseOpenFileRequest { id }).await {
                     Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-                    _ => self.warn(&format!("disconnected {user}, who had {file} open over SMB")),
+                    _ => self.warn(text!(
+                        "disconnected {}, who had {} open over SMB",
+                        Span::user(user),
+                        Span::path(file)
+                    )),
                 }
             }
         }
         Ok(())
     }
 
-    fn warn(&self, text: &str) {
+    fn warn(&self, warning: impl Into<Problem>) {
         if let Some(handle) = self.router().on_warning.get() {
-            handle(text);
+            handle(&warning.into().or_code(wire::ErrorCode::Warning));
         }
     }
 }

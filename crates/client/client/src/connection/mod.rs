@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use runtime::{Clock, OnError, Seed, Tasks};
 use tokio::sync::oneshot;
+use types::problem::Problem;
 use wire::{Endpoint, ErrorCode, Requester, v1};
 
 use crate::connection::placement::PlacementTable;
@@ -103,7 +104,7 @@ impl Client {
     }
 
     /// Sets the function that gets the warnings which nodes attach to their responses. By default they are ignored.
-    pub fn on_warning(&self, handle: impl Fn(&str) + Send + Sync + 'static) {
+    pub fn on_warning(&self, handle: impl Fn(&Problem) + Send + Sync + 'static) {
         self.router().on_warning.get_or_init(|| Box::new(handle));
     }
 

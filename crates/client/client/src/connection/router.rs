@@ -17,6 +17,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::{Response, Status};
 use tracing::debug;
+use types::problem::Problem;
 use wire::{ConnectError, Connection, Endpoint, ErrorCode, Failure, RequestId, Requester};
 
 use crate::connection::neighbours::{Neighbour, Neighbours};
@@ -43,7 +44,7 @@ const LONG_MAX: Duration = Duration::from_secs(180);
 const LEASE_WAITS_MAX: u32 = 10;
 
 type AnyMessage = Box<dyn Any + Send>;
-type WarningHandler = Box<dyn Fn(&str) + Send + Sync>;
+type WarningHandler = Box<dyn Fn(&Problem) + Send + Sync>;
 
 /// The timeout class of one attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -324,7 +325,7 @@ impl Router {
                     response = Err(Status::unavailable("the connection broke before the response arrived"));
                 }
                 if let (Ok(response), Some(handle)) = (&response, self.on_warning.get()) {
-                    wire::warning::received(response.metadata()).for_each(handle);
+                    wire::warning::received(response.metadata()).iter().for_each(handle);
                 }
                 response.map(Response::into_inner).map_err(|status| ClientError::rejected(action, status))
             };
@@ -670,9 +671,8 @@ mod tests {
     #[tokio::test]
     async fn recovered_cluster_is_not_retried() {
         let router = Hung::new(&[]).router(&["a"], LIMITS.retry_timeout);
-        let reason = format!("unexpected error: {}", wire::CLUSTER_RECOVERED);
-        let on_reconnect = ClientError::Rejected { action: "query", failure: Status::unavailable(&reason).into() };
-        let on_connect = ConnectError::Unreachable { address: "a".into(), reason }.into();
+        let on_reconnect = ClientError::Rejected { action: "query", failure: ConnectError::Recovered.into() };
+        let on_connect = ConnectError::Recovered.into();
         for error in [on_reconnect, on_connect] {
             router.retries("query").retry_if_transient(error).await.unwrap_err();
         }

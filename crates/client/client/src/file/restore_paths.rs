@@ -3,7 +3,8 @@
 //! An administrator restores into directories that users control, so no symbolic link is followed. Each component is
 //! looked up once and then addressed by its LIN, so replacing it with a link meanwhile has no effect.
 
-use types::{Attributes, ErrorKind, FileKind, Lin, Name, SnapshotId};
+use types::problem::{Remedy, Span};
+use types::{Attributes, ErrorKind, FileKind, Lin, Name, SnapshotId, text};
 use wire::{ErrorCode, Failure};
 
 use crate::{Client, ClientError, FilePath, PathError, Result};
@@ -82,9 +83,8 @@ pub(crate) async fn check_destination(client: &Client, path: &FilePath) -> Resul
     if client.find_entry(parent, &name, None).await?.is_none() {
         return Ok(());
     }
-    let message =
-        format!("{path} already exists: restore to a new path, or replace it with `holdfast snapshot rollback`");
-    Err(ClientError::rejected("restore", Failure::new(ErrorKind::AlreadyExists, ErrorCode::Exists, message)))
+    let message = text!("{} already exists: restore to a new path", Span::path(path)).remedy(Remedy::roll_back_path());
+    Err(ClientError::rejected("restore", Failure::explained(ErrorKind::AlreadyExists, ErrorCode::Exists, message)))
 }
 
 fn names(path: &FilePath) -> Result<Vec<Name>, PathError> {

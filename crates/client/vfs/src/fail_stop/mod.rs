@@ -274,7 +274,7 @@ impl Vfs {
                 Incident::Rescue { owner, change } => (owner, *change),
                 Incident::Conflict(remark) => {
                     tracing::error!(path = text, "conflict with another client{remark}");
-                    add_conflict(&mut report, text + remark);
+                    add_conflict(&mut report, text + remark, remark == LOST_LOCK);
                     continue;
                 }
             };
@@ -378,10 +378,10 @@ impl Vfs {
 }
 
 /// Lists a conflict once. Lost locks come first, so that a long list does not hide them.
-fn add_conflict(report: &mut v1::ReportLossRequest, text: String) {
+fn add_conflict(report: &mut v1::ReportLossRequest, text: String, is_lost_lock: bool) {
     if !report.conflicts.contains(&text) {
         report.conflict_count += 1;
-        report.conflicts.insert(if text.ends_with(LOST_LOCK) { 0 } else { report.conflicts.len() }, text);
+        report.conflicts.insert(if is_lost_lock { 0 } else { report.conflicts.len() }, text);
     }
 }
 

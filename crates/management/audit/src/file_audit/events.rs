@@ -21,7 +21,7 @@ pub async fn list(context: &Context, request: v1::ListFileEventsRequest) -> Resu
         let holders = filter.path.as_ref().map_or(Holders::ALL, |path| Holders::OnPaths(vec![path.to_vec()]));
         // The audit must stay readable when nothing can be committed, as on a full disk.
         if let Err(error) = Box::pin(context.state.flush_holders(holders)).await {
-            wire::warning::add(&format!("left out the changes that mounts have not sent yet: {error}"));
+            wire::warning::add(format!("left out the changes that mounts have not sent yet: {error}"));
         }
     }
     let state = context.state.clone();

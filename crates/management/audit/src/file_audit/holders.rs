@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use cluster::net::Traffic;
 use namespace::{SessionState, StoreError, View};
+use types::problem::Remedy;
 use types::{Action, AuditEvent, ErrorKind, Node, Operation, Principal, SessionId};
 use wire::{ErrorCode, Failure, invalid_setting, v1};
 
@@ -42,7 +43,10 @@ impl FromStr for Holder {
             let (process, server) = id.strip_prefix("smb-")?.split_once('@')?;
             Some(Self::Smb { process: process.parse().ok()?, server: server.parse().ok()? })
         };
-        let invalid = || invalid_setting("expected an ID from `holdfast fs open`: session-N or smb-PID@ADDRESS");
+        let invalid = || {
+            invalid_setting("expected the ID of a holder of open files: session-N or smb-PID@ADDRESS")
+                .remedy(Remedy::list_open_files())
+        };
         session().or_else(connection).ok_or_else(invalid)
     }
 }
@@ -57,8 +61,8 @@ impl Holder {
         };
         let session = view.session(id)?.ok_or_else(|| self.missing())?;
         if is_server_session(&session) {
-            let text = format!("{self} serves all NFS or SMB clients of a node: choose an ID from `holdfast fs open`");
-            return Err(invalid_setting(text).into());
+            let text = format!("{self} serves all NFS or SMB clients of a node: choose one of those");
+            return Err(invalid_setting(text).remedy(Remedy::list_open_files()).into());
         }
         let owner = session.owner.map(|owner| format!(" of {owner}")).unwrap_or_default();
         Ok(AuditEvent { action: Action::CloseFile, resource: format!("{self}{owner}: {}", session.label) })
@@ -95,8 +99,8 @@ impl Holder {
     }
 
     fn missing(self) -> Failure {
-        let text = format!("{self} has ended, or never existed: see `holdfast fs open`");
-        Failure::new(ErrorKind::NotFound, ErrorCode::NoRecord, text)
+        let text = format!("{self} has ended, or never existed");
+        Failure::new(ErrorKind::NotFound, ErrorCode::NoRecord, text).remedy(Remedy::list_open_files())
     }
 }
 

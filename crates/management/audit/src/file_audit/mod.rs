@@ -94,6 +94,7 @@ impl FileAudit for FileAuditService {
             true => Box::pin(editor.block(&name)).await?,
             false => Box::pin(editor.unblock(&name)).await?,
         };
+        let warnings = warnings.into_iter().map(|warning| warning.or_code(wire::ErrorCode::Warning).into()).collect();
         Ok(Response::new(v1::BlockUserResponse { warnings }))
     }
 

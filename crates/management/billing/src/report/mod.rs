@@ -10,6 +10,7 @@ use cluster::ClusterError;
 use namespace::View;
 use rust_decimal::Decimal;
 use types::ErrorKind;
+use types::problem::Remedy;
 use wire::{ErrorCode, Failure, Numbered as _, v1};
 
 pub use self::prices::{price_list, quote};
@@ -89,8 +90,8 @@ impl<'a> Statement<'a> {
 
 /// Returns the error for a query before billing was ever enabled.
 pub fn disabled() -> Failure {
-    let message = "billing is off: run `holdfast billing update --enable` to start it";
-    Failure::new(ErrorKind::Conflict, ErrorCode::BillingDisabled, message)
+    let message = "billing is off";
+    Failure::new(ErrorKind::Conflict, ErrorCode::BillingDisabled, message).remedy(Remedy::enable_billing())
 }
 
 fn not_found(message: String) -> Failure {

@@ -57,7 +57,7 @@ pub async fn block(page: Page, Form(fields): Form<Fields>) -> PageResult {
 pub async fn block_user(client: &Client, name: &str, is_blocked: bool) -> Result<String> {
     let warnings = client.block_user(name, is_blocked).await?;
     let verb = if is_blocked { "Blocked" } else { "Unblocked" };
-    let notes: Vec<_> = warnings.iter().map(|warning| format!(" Note: {}.", warning.trim_end_matches('.'))).collect();
+    let notes: Vec<_> = warnings.iter().map(|warning| crate::problem::sentences(" Note: ", &warning.into())).collect();
     Ok(format!("{verb} user {name}.{}", notes.concat()))
 }
 

@@ -369,10 +369,10 @@ async fn test_site(client: &Client, name: &str) -> Result<()> {
     let tests = client.test_site(client.get_site(name).await?.id).await?;
     let cluster = client.status().await?;
     let reason = |test: &v1::SiteTest| {
-        let reason = if test.problem.is_empty() { "it lacks the site's keys" } else { test.problem.as_str() };
+        let reason = test.problem.as_ref().map_or_else(|| "it lacks the site's keys".to_owned(), ToString::to_string);
         format!("Node {} cannot use the site: {reason}.", cluster.node_name(test.node))
     };
-    let reasons: Vec<_> = tests.iter().filter(|test| !test.problem.is_empty() || !test.has_keys).map(reason).collect();
+    let reasons: Vec<_> = tests.iter().filter(|test| test.problem.is_some() || !test.has_keys).map(reason).collect();
     if reasons.is_empty() { Ok(()) } else { Err(PageError::new(StatusCode::CONFLICT, reasons.join(" "))) }
 }
 

@@ -144,7 +144,7 @@ fn row(page: &Page, schedule: &SnapshotSchedule, status: &v1::ScheduleStatus) ->
                 (schedule.retention.summary())
                 @if let Some(period) = schedule.lock_for { div.muted { "locked for " (policy::exact_duration(period)) } }
             }
-            td { (ui::states(status)) @if let Some(problem) = &status.problem { div { (ui::message(problem)) } } }
+            td { (ui::states(status)) @if let Some(problem) = &status.problem { div { (crate::problem::note(page, problem)) } } }
             td { (ui::ago_or(page.now(), status.last_success, "never")) }
             td { (ui::ago_or(page.now(), status.next_run, "not scheduled")) }
             td { div.actions {

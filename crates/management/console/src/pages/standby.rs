@@ -20,7 +20,7 @@ pub async fn checks(page: Page) -> PageResult {
     let table = ui::Table::of(&response.checks)
         .styled("Check", "nowrap", |check| &check.name)
         .column("Result", |check| badge(check.outcome()))
-        .column("Detail", |check| ui::message(&check.detail));
+        .column("Detail", |check| crate::problem::note(&page, check.detail.clone().unwrap_or_default()));
     let body = html! {
         p { "Newest recovery point: " (ui::ago_or(page.now(), response.newest_time, "unknown")) }
         (table)

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use namespace::View;
+use types::problem::{Remedy, Text};
 use types::{
     Action, Attributes, Condition, ErrorKind, Export, Lin, Name, OperationError, RecordUpdate, RelativePath, Revision,
     Stored, Subject, Timestamp,
@@ -49,7 +50,7 @@ impl Links {
             });
             let subject = authority(view, accounts, actor.account.as_ref(), confinement.as_ref(), now)?;
             let subject = subject.ok_or_else(|| {
-                let message = "a blocked or deleted user cannot create links: see `holdfast user list`";
+                let message = Text::from("a blocked or deleted user cannot create links").remedy(Remedy::list_users());
                 failure(ErrorKind::Denied, ErrorCode::Denied, message)
             })?;
             let root = resolve(view, subject, &names)?;

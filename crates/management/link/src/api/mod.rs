@@ -9,7 +9,7 @@ use cluster::{ClusterError, ReplicatedState};
 use control::{By, State};
 use namespace::View;
 use runtime::{Clock, Seed};
-use types::problem::Text;
+use types::problem::Problem;
 use types::{Condition, Directory, ErrorKind, Principal, RecordUpdate, Stored, Timestamp};
 use wire::{ErrorCode, Failure};
 
@@ -114,10 +114,10 @@ fn figures(view: &View, id: &str) -> Result<Figures> {
     Ok(view.record::<Figures>(id)?.map(|stored| stored.value).unwrap_or_default())
 }
 
-fn failure(kind: ErrorKind, code: ErrorCode, message: impl Into<Text>) -> ClusterError {
-    Failure::new(kind, code, message).into()
+fn failure(kind: ErrorKind, code: ErrorCode, message: impl Into<Problem>) -> ClusterError {
+    Failure::explained(kind, code, message).into()
 }
 
-fn invalid(message: impl Into<Text>) -> ClusterError {
+fn invalid(message: impl Into<Problem>) -> ClusterError {
     failure(ErrorKind::InvalidRequest, ErrorCode::InvalidSetting, message)
 }

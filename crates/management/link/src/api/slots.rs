@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use cluster::ClusterError;
-use types::{Action, ErrorKind, RecordUpdate, Stored, Timestamp};
+use types::problem::{Remedy, Span};
+use types::{Action, ErrorKind, RecordUpdate, Stored, Timestamp, text};
 use url::Url;
 use web::format::time;
 use web::name::display;
@@ -109,7 +110,7 @@ impl Links {
         self.change(actor, link, move |Present { now, .. }, Stored { name: id, value: link, .. }| {
             let mut bookings = link.slot.iter_mut().flat_map(|slot| &mut slot.bookings);
             let Some(booking) = bookings.find(|booking| booking.id == wanted) else {
-                let message = format!("slot {id} has no such booking: see `holdfast link slot list`");
+                let message = text!("slot {} has no such booking", Span::value(id)).remedy(Remedy::list_slots());
                 return Err(failure(ErrorKind::NotFound, ErrorCode::NoBooking, message));
             };
             let update = RecordUpdate::default().audited(Action::CancelBooking, format!("{id}: booking {wanted}"));
@@ -140,7 +141,7 @@ fn require_active(present: Present<'_>, id: &str, link: &Link) -> Result<()> {
 }
 
 fn not_offered(id: &str) -> ClusterError {
-    let message = format!("share link {id} offers no sponsor slot: its owner can run `holdfast link slot offer`");
+    let message = text!("share link {} offers no sponsor slot", Span::value(id)).remedy(Remedy::offer_slot());
     failure(ErrorKind::NotFound, ErrorCode::NoSlot, message)
 }
 

@@ -5,10 +5,11 @@
 pub mod listing;
 mod output;
 pub mod passphrase;
+pub mod problem;
 mod progress;
 pub mod streams;
 pub mod summary;
 pub mod text;
 
-pub(crate) use output::{Format, Output, Row, notify, print_stderr, row, warn};
+pub(crate) use output::{Format, Output, Row, notify, notify_of, print_stderr, row, warn, warn_of};
 pub use progress::Progress;

@@ -7,7 +7,9 @@ use std::mem;
 use client::printable;
 use comfy_table::{Table, presets};
 use serde_json::{Value, json};
+use types::problem::Problem;
 
+use crate::ui::problem;
 use crate::ui::streams::{self, StandardOutput};
 use crate::{CliError, Result};
 
@@ -82,6 +84,11 @@ impl Output {
         warn(self.format, &text);
     }
 
+    /// Prints a warning with its remedies to standard error.
+    pub fn warn_of(&self, note: impl Into<Problem>) {
+        warn_of(self.format, note);
+    }
+
     /// Prints an object: as JSON, or with a line for each field that is set.
     pub fn record(&mut self, object: &Value) -> Result<()> {
         self.result(field_lines("", object).join("\n"), object)
@@ -139,6 +146,22 @@ pub fn notify(format: Format, text: &impl Display) {
     match format {
         Format::Text => print_stderr(format_args!("holdfast: {text}")),
         Format::Json => print_stderr(format_args!("{}", json!({ "warning": { "message": text.to_string() } }))),
+    }
+}
+
+/// Like [`warn`], for a warning that has a code and remedies.
+pub fn warn_of(format: Format, note: impl Into<Problem>) {
+    match format {
+        Format::Text => warn(format, &problem::worded(note)),
+        Format::Json => notify_of(format, note),
+    }
+}
+
+/// Like [`notify`], for a note that has a code and remedies.
+pub fn notify_of(format: Format, note: impl Into<Problem>) {
+    match format {
+        Format::Text => notify(format, &problem::worded(note)),
+        Format::Json => print_stderr(format_args!("{}", json!({ "warning": problem::value(note) }))),
     }
 }
 

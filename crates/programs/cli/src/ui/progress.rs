@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use indicatif::{HumanBytes, HumanCount, HumanDuration, ProgressBar, ProgressDrawTarget, ProgressStyle, TermLike};
 use rustix::termios::tcgetwinsize;
+use types::problem::Problem;
 
 use crate::ui::{Format, Output, notify, streams};
 
@@ -89,6 +90,11 @@ impl Progress {
     /// Prints a per-file problem without garbling the progress line.
     pub fn warn(&self, text: impl Display) {
         self.bar.suspend(|| notify(self.format, &text));
+    }
+
+    /// Like [`Self::warn`], for a note that has a code and remedies.
+    pub fn warn_of(&self, note: impl Into<Problem>) {
+        self.bar.suspend(|| super::notify_of(self.format, note));
     }
 
     /// Clears the line.

@@ -20,6 +20,7 @@ use exports::ExportContext;
 use runtime::{Clock, Files, Metrics, Seed, Tasks};
 use service::{AuditContext, FileContext, Provider};
 use tokio::sync::{mpsc, watch};
+use types::problem::Remedy;
 use types::{ErrorKind, Timestamp};
 use wire::{ErrorCode, Failure};
 
@@ -97,15 +98,14 @@ impl Stage {
             // Opening the state store can take minutes, so this error is retryable.
             None => {
                 let waiting = self.waiting.lock().clone();
+                let upgrade = waiting.is_some().then(Remedy::upgrade_nodes);
                 let message = waiting.unwrap_or_else(|| "node is starting: try again shortly".to_owned());
-                Failure::new(ErrorKind::Unavailable, ErrorCode::Starting, message)
+                Failure::new(ErrorKind::Unavailable, ErrorCode::Starting, message).with_remedies(upgrade)
             }
-            Some(()) => Failure::new(
-                ErrorKind::Conflict,
-                ErrorCode::NoCluster,
-                "this node does not belong to a cluster yet: run `holdfast cluster init` or \
-                 `holdfast cluster join TOKEN`",
-            ),
+            Some(()) => {
+                Failure::new(ErrorKind::Conflict, ErrorCode::NoCluster, "this node does not belong to a cluster yet")
+                    .with_remedies([Remedy::create_cluster(), Remedy::join_cluster()])
+            }
         })
     }
 }
@@ -195,11 +195,13 @@ impl Daemon {
             None => (&self.stage.was_removed, "create a token on a member"),
         };
         let message = format!(
-            "{identity} has been removed, or fenced by --force-new-cluster: to reuse this machine, {step} and join \
-             again with `holdfast cluster join TOKEN`. Keep its volumes: the cluster takes their blocks back"
+            "{identity} has been removed, or fenced when a new cluster was forced: to reuse this \
+             machine, {step} and join it again. Keep its volumes: the cluster takes their blocks back"
         );
         tracing::error!("{message}");
-        answer.get_or_init(|| Failure::new(ErrorKind::Conflict, ErrorCode::NodeRemoved, message));
+        answer.get_or_init(|| {
+            Failure::new(ErrorKind::Conflict, ErrorCode::NodeRemoved, message).remedy(Remedy::join_cluster())
+        });
         self.serving.send_replace(false);
     }
 
@@ -307,6 +309,6 @@ mod tests {
         stage.is_unjoined.get_or_init(|| ());
         let unjoined = stage.member().map(drop).unwrap_err();
         assert_eq!((unjoined.code.as_str(), unjoined.is_transient()), ("no_cluster", false));
-        assert!(unjoined.to_string().contains("cluster init"), "{unjoined}");
+        assert!(unjoined.remedies.contains(&Remedy::create_cluster()), "{unjoined}");
     }
 }

@@ -57,8 +57,8 @@ fn refusal(error: NodeError, data_dir: &Path) -> NodeError {
     match error {
         NodeError::Token(error) => NodeError::CannotJoin { reason: error.to_string() },
         NodeError::Cluster(error) if error.kind() == ErrorKind::Denied => stale_token(&error.to_string(), data_dir),
-        NodeError::Cluster(ClusterError::Volume(error @ VolumeError::OtherCluster { .. })) => {
-            NodeError::CannotJoin { reason: error.to_string() }
+        NodeError::Cluster(error @ ClusterError::Volume(VolumeError::OtherCluster { .. })) => {
+            NodeError::CannotJoin { reason: error.explain().for_shell() }
         }
         error => error,
     }

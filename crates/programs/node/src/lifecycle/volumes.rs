@@ -15,6 +15,7 @@ use cluster::device::Device;
 use cluster::membership::{NodeStates, TakeBack};
 use control::By;
 use runtime::blocking;
+use types::problem::Remedy;
 use types::{Action, DiskClass, ErrorKind, Operation, Principal, Registration, VolumeId, WritePriority};
 use wire::{ErrorCode, Failure, v1};
 
@@ -140,7 +141,7 @@ async fn check_room(daemon: &Daemon, member: &Member, new: &NewVolume, existing:
         return Ok(());
     }
     let [room, needed] = [room, needed].map(types::rounded_bytes);
-    let advice = "use a larger one, or spread the data with `holdfast disk add` and `holdfast disk remove`";
+    let advice = "use a larger one, or add several disks and then remove the old one";
     Err(unusable(&new.dir, &format!("it is too small, with room for {room} of the {needed} needed; {advice}")).into())
 }
 
@@ -162,7 +163,8 @@ async fn check_directory(daemon: &Daemon, member: &Member, new: &NewVolume) -> R
     let mut dirs: Vec<_> = member.volumes.dirs().into_iter().map(|(_, dir)| dir).collect();
     let is_occupied = dirs.contains(&dir);
     if is_occupied && new.needed_bytes.is_none() {
-        return Err(refuse("it is already a disk of this node; for a new drive there, use `holdfast disk replace`"));
+        let failure = Failure::from(refuse("it is already a disk of this node"));
+        return Err(failure.remedy(Remedy::replace_a_disk()).into());
     }
     dirs.extend((!is_occupied).then(|| dir.clone()));
     daemon.config.check_volumes(dirs).map_err(|reason| refuse(&reason))?;

@@ -13,6 +13,7 @@ use site::Retry;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 use tokio_stream::wrappers::ReceiverStream;
 use types::encoding;
+use types::problem::Problem;
 use types::{ErrorKind, PolicyTarget, SetDefinition, SnapshotId};
 
 use super::record::{Journal, Point, Prefix, Unfinished};
@@ -133,7 +134,7 @@ impl Packing<'_> {
     }
 
     /// Records the progress, and the `failure` that holds it up. If that fails, the next attempt merely uploads more.
-    async fn save(&self, failure: Option<String>) {
+    async fn save(&self, failure: Option<Problem>) {
         let progress = self.progress.lock().recorded();
         let save = |record: &mut Journal| {
             if failure.is_some() || record.unfinished != progress {
@@ -261,7 +262,7 @@ impl Packing<'_> {
                 return Err(error.into());
             }
             retries -= 1;
-            self.save(Some(error.to_string())).await;
+            self.save(Some(error.explain())).await;
             self.context.clock.sleep(self.options.restart_pause).await;
         }
         self.context.metrics.journal_bytes.inc_by(object.bytes.len() as u64);

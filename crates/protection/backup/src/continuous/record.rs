@@ -7,6 +7,7 @@ use control::{By, StateError};
 use namespace::{StoreError, View};
 use repo::{Interval, JournalId, ObjectSummary};
 use serde::{Deserialize, Serialize};
+use types::problem::Problem;
 use types::{Lin, PolicyTarget, Record, SetDefinition, SnapshotId, Target, TargetId, Timestamp};
 
 use crate::BackupContext;
@@ -25,7 +26,7 @@ pub struct Journal {
     /// While an interval is being written: the last time at which nothing had changed.
     pub unprotected_since: Option<Timestamp>,
     /// Why the last attempt failed.
-    pub failure: Option<String>,
+    pub failure: Option<Problem>,
     /// The next interval, if an attempt has uploaded a part of it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unfinished: Option<Unfinished>,

@@ -12,6 +12,7 @@ use repo::names::Name;
 use repo::{Interval, JournalEntry, JournalId, RepoError};
 use site::Retry;
 use thiserror::Error;
+use types::problem::{Problem, Remedy};
 use types::{
     Change, ErrorKind, Operation, OperationError, Outcome, PolicyTarget, RecordKind, Snapshot, SnapshotId, TargetId,
     Timestamp,
@@ -43,19 +44,17 @@ pub(super) enum JournalError {
     Repository(#[from] RepoError),
     #[error(transparent)]
     Pack(#[from] WorkerError),
-    #[error("too many blocks cannot be read: see `holdfast cluster status`")]
+    #[error("too many blocks cannot be read")]
     Unreadable,
     #[error("the interval cannot continue where it was interrupted, and starts again")]
     Diverged,
-    #[error(
-        "an interrupted interval is too large to resume: the journal continues after `holdfast backup run {policy}`"
-    )]
+    #[error("an interrupted interval is too large to resume: the journal continues after the next backup of {policy}")]
     TooLarge { policy: String },
     #[error("another node has taken over the journal")]
     Superseded,
     #[error(
         "the site has newer journal entries than this cluster knows, as after a revert to an earlier image: restore what you \
-         need from them, then start a new journal with `holdfast backup run {policy}`"
+         need from them, then start a new journal with a backup of {policy}"
     )]
     Ahead { policy: String },
 }
@@ -71,7 +70,7 @@ impl JournalError {
 
     /// Returns what `holdfast status` should report, unless the attempt has only been overtaken by events. For example, a
     /// backup that commits deletes the previous base, which an attempt may be about to read.
-    pub fn failure(&self) -> Option<String> {
+    pub fn failure(&self) -> Option<Problem> {
         match self {
             Self::Superseded
             | Self::State(StateError::Unavailable { .. })
@@ -79,7 +78,14 @@ impl JournalError {
                 what: RecordKind::Snapshot,
                 ..
             }))) => None,
-            _ => Some(self.to_string()),
+            Self::Open(error) => Some(error.explain()),
+            Self::Repository(error) => Some(error.explain()),
+            Self::Pack(error) => Some(error.explain()),
+            Self::Unreadable => Some(Problem::opaque(self.to_string()).remedy(Remedy::show_nodes())),
+            Self::TooLarge { policy } | Self::Ahead { policy } => {
+                Some(Problem::opaque(self.to_string()).remedy(Remedy::run_backup(policy)))
+            }
+            Self::State(_) | Self::Diverged => Some(self.to_string().into()),
         }
     }
 

@@ -65,7 +65,8 @@ fn describe(job: Job, policies: &[Policy], now: Timestamp) -> v1::Job {
         JobPhase::Succeeded(_) if job.is_partial() => JobState::Partial,
         JobPhase::Succeeded(_) => JobState::Succeeded,
         JobPhase::Failed(reason) => {
-            described.error = Some(Failure::new(ErrorKind::Internal, ErrorCode::Job, reason.clone()).into());
+            described.error =
+                Some(Failure::from_problem(ErrorKind::Internal, reason.clone().or_code(ErrorCode::Job)).into());
             JobState::Failed
         }
         JobPhase::Cancelled => JobState::Cancelled,

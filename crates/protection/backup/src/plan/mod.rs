@@ -17,7 +17,8 @@ mod unit_builder;
 use namespace::{Failure, StoreError};
 use runtime::FileError;
 use thiserror::Error;
-use types::ErrorKind;
+use types::problem::{Problem, Remedy, Span};
+use types::{ErrorKind, text};
 
 pub use membership::{Membership, left_out_files, members};
 pub use pieces::{Piece, Pieces, inode_record, piece_fingerprint};
@@ -36,7 +37,7 @@ pub type Result<T, E = PlanError> = std::result::Result<T, E>;
 pub enum PlanError {
     /// A root path does not resolve. The job fails (docs/protocols/protection-backups.md#set-membership), since a
     /// backup without it would record its files as deleted.
-    #[error("cannot back up {path}: {reason}; restore the path, or change the policy with `holdfast policy update`")]
+    #[error("cannot back up {path}: {reason}")]
     MissingRoot {
         /// The path.
         path: String,
@@ -65,6 +66,15 @@ pub enum PlanError {
 }
 
 impl PlanError {
+    /// Returns the error with its remedies.
+    pub fn explain(&self) -> Problem {
+        let Self::MissingRoot { path, reason } = self else { return self.to_string().into() };
+        let text = text!("cannot back up {}: {}", Span::path(path), Span::detail(reason));
+        wire::ErrorCode::NoEntry
+            .problem(text)
+            .with_remedies([Remedy::restore_missing_files(), Remedy::change_policy_paths()])
+    }
+
     /// Returns the error's category.
     pub fn kind(&self) -> ErrorKind {
         match self {

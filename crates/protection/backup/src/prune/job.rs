@@ -13,6 +13,7 @@ use runtime::{Clock, OnError, Tasks};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tracing::{debug, warn};
+use types::problem::Remedy;
 use types::{Action, Fence, Maintenance, MaintenanceStep, NodeId, Policy, Site, SiteId, Timestamp};
 use wire::v1;
 
@@ -90,7 +91,13 @@ impl JobKind for Prune {
         } else {
             control::hold::require_none(&*maintainer.context.state, "prunes").await?;
             let purpose = if self.mode == Mode::Manual { Purpose::ManualPrune } else { Purpose::AutomaticPrune };
-            Pruner::new(maintainer, purpose, progress).prune(self.site, self.grace).await?
+            match Pruner::new(maintainer, purpose, progress).prune(self.site, self.grace).await {
+                Err(error) if error.is_site_full() && !self.grace.is_zero() => {
+                    let failure = wire::Failure::from(error).remedy(Remedy::prune_site_now(&self.site_name));
+                    return Err(JobError::Failed(failure));
+                }
+                pruned => pruned?,
+            }
         };
         if let Some(reason) = &pruned.sweep.deferral {
             warn!(site = %self.site_name, %reason, "unused objects remain at the site");

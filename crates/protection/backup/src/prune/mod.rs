@@ -250,8 +250,8 @@ impl Pruner<'_> {
         };
         SiteUpkeep::update(session.state(), site, note).await?;
         if is_held_back {
-            let reason = "the site has the uploads of an unfinished backup, so this prune has released no space: find its policy \
-                          with `holdfast job list`, run that to its end or delete it, and prune again";
+            let reason = "the site has the uploads of an unfinished backup, so this prune has released no space: run that \
+                          backup to its end or delete its policy, and prune again";
             sweep.deferral.get_or_insert_with(|| reason.to_owned());
         }
         Ok(Pruned { sweep, ..pruned })

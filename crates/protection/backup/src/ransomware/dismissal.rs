@@ -8,7 +8,8 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use control::{By, StateError, optional};
 use namespace::{Failure, View};
-use types::{Action, Change, ErrorKind, Lin, Name, Operation, Outcome, Principal, SnapshotId, path_components};
+use types::problem::Remedy;
+use types::{Action, Change, ErrorKind, Lin, Name, Operation, Outcome, Principal, SnapshotId, path_components, text};
 use wire::{AlertCode, ErrorCode, invalid_setting};
 
 use super::analysis::{Analyst, ProfileCache, baselines};
@@ -179,10 +180,9 @@ impl Remaining {
         if problems.is_empty() {
             return Ok(());
         }
-        let advice = "restore them and remove the encrypted copies, or accept them or their directories with \
-                      `holdfast status --dismiss ransomware_suspected --accept PATH`";
-        let message = format!("{}; {advice}", problems.join("; "));
-        Err(wire::Failure::new(ErrorKind::Conflict, ErrorCode::FilesEncrypted, message).into())
+        let text = text!("{}; restore them, and remove the encrypted copies", problems.join("; "));
+        let problem = text.remedy(Remedy::accept_encrypted_files());
+        Err(wire::Failure::explained(ErrorKind::Conflict, ErrorCode::FilesEncrypted, problem).into())
     }
 }
 

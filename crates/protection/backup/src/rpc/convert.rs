@@ -88,7 +88,7 @@ impl From<Report> for proto::ReportRequest {
         let worker = Some(worker.into());
         let object = object.map(encode_object);
         let units = units.iter().map(ToString::to_string).collect();
-        Self { job: job.0, fence: fence.0, worker, object, units, lins, failure, rejected }
+        Self { job: job.0, fence: fence.0, worker, object, units, lins, failure: failure.map(Into::into), rejected }
     }
 }
 
@@ -101,7 +101,16 @@ impl TryFrom<proto::ReportRequest> for Report {
         let object = object.map(|object| decode_object(object, worker.node)).transpose()?;
         check_unit_names(&units)?;
         let units = units.iter().map(|name| UnitName::from_report(name)).collect();
-        Ok(Self { job: JobId(job), fence: Fence(fence), worker, object, units, lins, failure, rejected })
+        Ok(Self {
+            job: JobId(job),
+            fence: Fence(fence),
+            worker,
+            object,
+            units,
+            lins,
+            failure: failure.map(Into::into),
+            rejected,
+        })
     }
 }
 

@@ -11,6 +11,7 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use thiserror::Error;
+use types::problem::Problem;
 use types::{ErrorKind, Fence, Incarnation, JobId, NodeId, ObjectReport, SiteId};
 
 use crate::plan::{Unit, UnitName};
@@ -115,7 +116,7 @@ pub struct Report {
     /// Number of inode rows in the object.
     pub lins: u64,
     /// Why the worker failed or could not start. The node's units are then requeued.
-    pub failure: Option<String>,
+    pub failure: Option<Problem>,
     /// Whether the failure is a permanent rejection by the site.
     pub rejected: bool,
 }

@@ -87,7 +87,8 @@ impl Scheduler {
             match self.propose(operation(run)).await {
                 Err(StateError::Rejected(error)) => {
                     tracing::warn!(schedule = name, %error, "scheduled run was rejected");
-                    self.propose(operation(ScheduledRun::Rejected { reason: error.to_string() })).await?;
+                    self.propose(operation(ScheduledRun::Rejected { reason: wire::Failure::from(error).into() }))
+                        .await?;
                 }
                 result => result?,
             }
@@ -163,7 +164,7 @@ fn journal_restarts(view: &View, now: Timestamp) -> Result<BTreeMap<ScheduleId, 
 fn snapshot_run(view: &View, schedule: &Schedule, rules: Retention, now: Timestamp) -> Result<ScheduledRun> {
     let zone = match schedule::time_zone(schedule.spec.timezone.as_deref()) {
         Ok(zone) => zone,
-        Err(error) => return Ok(ScheduledRun::Rejected { reason: error.to_string() }),
+        Err(error) => return Ok(ScheduledRun::Rejected { reason: error.to_string().into() }),
     };
     let (date, is_time_uncertain) = view.date_at(now);
     let mut items = vec![(date, Circumstances { is_time_uncertain, ..Circumstances::default() })];

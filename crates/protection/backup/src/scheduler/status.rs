@@ -2,9 +2,10 @@
 
 use control::StateError;
 use namespace::{Destination, Destinations, View};
-use policy::schedule::{Timing, utc};
-use types::{Health, Job, JobPhase, Schedule, ScheduledTask, TargetId, Timestamp};
-use wire::{AlertCode, Numbered as _, v1};
+use policy::schedule::Timing;
+use types::problem::{Problem, Remedy, Span};
+use types::{Health, Job, JobPhase, Schedule, ScheduledTask, TargetId, Timestamp, text};
+use wire::{AlertCode, ErrorCode, JobName, Numbered as _, v1};
 
 /// The status of a policy or snapshot schedule.
 pub struct ScheduleStatus {
@@ -15,11 +16,11 @@ pub struct ScheduleStatus {
     /// Whether it needs attention.
     pub health: Health,
     /// The reason, if it does.
-    pub problem: Option<String>,
+    pub problem: Option<Problem>,
     /// The job that committed the policy's newest backup.
     pub last_backup: Option<Job>,
     /// Findings that do not affect the health.
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Problem>,
     /// The sites at which the policy's last job has failed.
     pub(crate) failed_sites: Vec<FailedSite>,
 }
@@ -28,7 +29,7 @@ pub struct ScheduleStatus {
 pub(crate) struct FailedSite {
     pub name: String,
     /// The job's error.
-    pub reason: String,
+    pub reason: Problem,
 }
 
 impl ScheduleStatus {
@@ -40,7 +41,7 @@ impl ScheduleStatus {
     fn of(view: &View, schedule: Schedule, now: Timestamp) -> Result<Self, StateError> {
         let (timing, mut blocked) = match Timing::of(&schedule.spec, &schedule.state, now) {
             Ok(timing) => (timing, None),
-            Err(error) => (Timing::default(), Some(error.to_string())),
+            Err(error) => (Timing::default(), Some(error.explain().or_code(ErrorCode::InvalidSetting))),
         };
         let mut last_backup = None;
         let mut shortfall = None;
@@ -51,9 +52,9 @@ impl ScheduleStatus {
             let destinations = view.destinations(policy)?;
             let mut running = destinations.all.iter().filter(|to| to.target.open_job.is_some());
             if running.any(|to| to.site.settings.bandwidth_limit.is_some()) {
-                cause = "; a backup is running under its site's bandwidth limit: see `holdfast job list`";
+                cause = "; a backup is running under its site's bandwidth limit";
             }
-            (blocked, shortfall) = (blocked.or(blocker(&destinations)), destinations.shortfall());
+            (blocked, shortfall) = (blocked.or(blocker(&destinations)), too_few_sites(&destinations));
             if let Some(newest) = destinations.policy.newest() {
                 let target = TargetId { policy, site: newest.site };
                 last_backup = view.last_job(target, |job| Some(job.snapshot) == newest.last_snapshot())?;
@@ -62,20 +63,30 @@ impl ScheduleStatus {
             failed_sites = FailedSite::all(view, &destinations)?;
             // The other sites have made up for them.
             if schedule.state.failure.is_none() && destinations.all.len() > 1 {
-                let warning =
-                    |site: &FailedSite| format!("site {} did not take its last copy: {}", site.name, site.reason);
+                let warning = |site: &FailedSite| {
+                    site.reason.clone().context(text!("site {} did not take its last copy", Span::site(&site.name)))
+                };
                 warnings.extend(failed_sites.iter().map(warning));
             }
         }
         let failure = schedule.state.failure.as_ref();
         let partial = last_backup.as_ref().filter(|job| job.is_partial()).map(|job| {
-            format!("backup {} lacks unreadable files: see `holdfast job show backup-{}`", job.epoch, job.id)
+            ErrorCode::PartialBackup
+                .problem(text!("backup {} lacks unreadable files", Span::value(job.epoch)))
+                .remedy(Remedy::show_job(JobName::backup(job.id)))
         });
-        let overdue = timing.overdue_since.map(|slot| format!("the run due at {} has not completed{cause}", utc(slot)));
+        let overdue = timing.overdue_since.map(|slot| {
+            ErrorCode::Overdue
+                .problem(text!("the run due at {} has not completed{}", Span::time(slot), cause))
+                .remedy(Remedy::list_jobs())
+        });
         let by_severity = [
             (Health::Blocked, blocked),
             (Health::Degraded, shortfall),
-            (Health::Failed, failure.map(|failure| format!("failed at {}: {}", utc(failure.at), failure.reason))),
+            (
+                Health::Failed,
+                failure.map(|failure| failure.reason.clone().context(text!("failed at {}", Span::time(failure.at)))),
+            ),
             (Health::Overdue, overdue),
             (Health::Partial, partial),
         ];
@@ -103,15 +114,20 @@ impl ScheduleStatus {
 }
 
 /// Returns what an administrator must do before a policy can run.
-fn blocker(destinations: &Destinations) -> Option<String> {
+fn blocker(destinations: &Destinations) -> Option<Problem> {
     match destinations.all.as_slice() {
         _ if !destinations.eligible().is_empty() => None,
-        [Destination { site, .. }] if !site.state.kit_exported && !site.awaits_adoption() => Some(format!(
-            "backups wait for the recovery kit to be exported: run `holdfast repo kit {} --output FILE`",
-            site.name
-        )),
-        _ => destinations.shortfall(),
+        [Destination { site, .. }] if !site.state.kit_exported && !site.awaits_adoption() => Some(
+            ErrorCode::NoRecoveryKit
+                .problem("backups wait for the recovery kit to be exported")
+                .remedy(Remedy::save_kit(&site.name)),
+        ),
+        _ => too_few_sites(destinations),
     }
+}
+
+fn too_few_sites(destinations: &Destinations) -> Option<Problem> {
+    Some(destinations.shortfall()?.or_code(ErrorCode::TooFewSites))
 }
 
 impl FailedSite {
@@ -128,11 +144,11 @@ impl FailedSite {
 
     /// Returns the kind of alert about the site that explains the failure. A job keeps only the text of its error.
     pub fn cause(&self) -> Option<AlertCode> {
-        if self.reason.contains(" is full: ") {
-            return Some(AlertCode::SiteFull);
+        match ErrorCode::of(&self.reason) {
+            ErrorCode::SiteFull => Some(AlertCode::SiteFull),
+            ErrorCode::SiteUnusable => Some(AlertCode::SiteUnreachable),
+            _ => None,
         }
-        let is_held = self.reason.contains(control::hold::Cause::MetadataReverted.id());
-        (self.reason.starts_with("no live node can use site") && !is_held).then_some(AlertCode::SiteUnreachable)
     }
 }
 
@@ -144,8 +160,8 @@ impl From<ScheduleStatus> for v1::ScheduleStatus {
             next_run: status.timing.next_run.map(Into::into),
             consecutive_failures: status.consecutive_failures(),
             running_job: status.running_job().map(|job| job.0),
-            problem: status.problem,
-            warnings: status.warnings,
+            problem: status.problem.map(Into::into),
+            warnings: status.warnings.into_iter().map(Into::into).collect(),
             name: status.schedule.name,
             schedule: Some(status.schedule.spec.into()),
         }

@@ -14,7 +14,10 @@ use repo::names::{BOOTSTRAP_NAME, COMMITS_PREFIX, KEYS_PREFIX, MIRROR_PREFIX, OW
 use repo::{Bootstrap, CommitKind, RepoError, Secret, WriterKeys};
 use runtime::blocking;
 use site::{Config, Credentials, Retry, Site, SiteError};
-use types::{ErrorKind, Operation, OperationError, Outcome, Principal, RecordKind, Registration, SiteId, SiteSettings};
+use types::problem::{Problem, Remedy, Span};
+use types::{
+    ErrorKind, Operation, OperationError, Outcome, Principal, RecordKind, Registration, SiteId, SiteSettings, text,
+};
 use wire::{ErrorCode, Failure, InvalidMessage, invalid_setting, v1};
 
 use super::bandwidth::with_limit_of;
@@ -174,9 +177,10 @@ impl SiteAdmin {
         let record = self.record(id).await?;
         let has_keys = self.repositories().keys(&record).await.is_ok();
         let test = v1::SiteTest { node: context.node.0, has_keys, ..Default::default() };
+        let coded = |problem: Problem| Some(v1::Problem::from(problem.or_code(ErrorCode::Site)));
         // Check before probing, so that nothing is written to a wrong or missing mount.
         if let Some(problem) = context.site_problem(&record, &self.maintainer.options).await {
-            return Ok(v1::SiteTest { problem, ..test });
+            return Ok(v1::SiteTest { problem: coded(problem), ..test });
         }
         let probing = async {
             let site = self.repositories().open_unchecked(&record).await?;
@@ -185,11 +189,11 @@ impl SiteAdmin {
         Ok(match context.clock.timeout(PROBE_TIMEOUT, Box::pin(probing)).await {
             Ok(Ok((site::ProbeReport { conditional_create, can_overwrite, can_delete }, has_object_lock))) => {
                 ProbedStore::note(context, &record, conditional_create).await?;
-                let problem = if has_keys { "" } else { "the node lacks the repository's keys" }.to_owned();
+                let problem = (!has_keys).then(|| "the node lacks the repository's keys".into()).and_then(coded);
                 v1::SiteTest { conditional_create, can_overwrite, can_delete, has_object_lock, problem, ..test }
             }
-            Ok(Err(error)) => v1::SiteTest { problem: error.to_string(), ..test },
-            Err(timeout) => v1::SiteTest { problem: timeout.to_string(), ..test },
+            Ok(Err(error)) => v1::SiteTest { problem: coded(error.explain()), ..test },
+            Err(timeout) => v1::SiteTest { problem: coded(timeout.to_string().into()), ..test },
         })
     }
 
@@ -251,7 +255,7 @@ impl SiteAdmin {
 
     /// Opens a registered site.
     pub(super) async fn open(&self, record: &types::Site) -> Result<Site> {
-        self.repositories().open_unchecked(record).await.map_err(|error| self.failure(error.kind(), &error))
+        self.repositories().open_unchecked(record).await.map_err(|error| self.failure(error.kind(), error.explain()))
     }
 
     /// Opens a site with settings and credentials that are not in effect yet.
@@ -276,14 +280,14 @@ impl SiteAdmin {
     /// Applies the probe timeout to site requests.
     async fn in_time<T>(&self, requests: impl Future<Output = Result<T, SiteError>>) -> Result<T> {
         let timeout =
-            |_| self.failure(ErrorKind::Unavailable, &format!("the site did not respond within {PROBE_TIMEOUT:?}"));
+            |_| self.failure(ErrorKind::Unavailable, format!("the site did not respond within {PROBE_TIMEOUT:?}"));
         let result = self.context().clock.timeout(PROBE_TIMEOUT, Box::pin(requests)).await.map_err(timeout)?;
-        result.map_err(|error| self.failure(error.kind(), &error))
+        result.map_err(|error| self.failure(error.kind(), error.explain()))
     }
 
     /// Names this node, since the others may well reach the site.
-    fn failure(&self, kind: ErrorKind, error: &impl std::fmt::Display) -> Failure {
-        site_failure(kind, format!("node {}: {error}", self.context().node))
+    fn failure(&self, kind: ErrorKind, problem: impl Into<Problem>) -> Failure {
+        site_failure(kind, problem.into().context(text!("node {}", self.context().node_subject(self.context().node))))
     }
 }
 
@@ -301,14 +305,17 @@ pub(super) fn check_limit(settings: &SiteSettings) -> Result<()> {
     policy::Timetable::parse(limit.as_deref(), zone.as_deref()).map(drop).map_err(invalid_setting)
 }
 
-pub(super) fn site_failure(kind: ErrorKind, message: impl ToString) -> Failure {
-    Failure::new(kind, ErrorCode::Site, message.to_string())
+pub(super) fn site_failure(kind: ErrorKind, problem: impl Into<Problem>) -> Failure {
+    Failure::explained(kind, ErrorCode::Site, problem)
 }
 
 fn occupied(url: &str) -> Failure {
-    let message = format!(
-        "{url} already holds a repository: `holdfast restore` can read it, but a new site needs an empty prefix"
-    );
+    let message = text!(
+        "{} already holds a repository, from which you can restore, but a new site needs an \
+             empty prefix",
+        Span::address(url)
+    )
+    .remedy(Remedy::list_repository());
     site_failure(ErrorKind::Conflict, message)
 }
 
@@ -336,7 +343,7 @@ pub(super) async fn expect_repository(site: &Site, record: &types::Site) -> Resu
         None => "no",
     };
     let types::Site { url, repository, .. } = record;
-    Err(SiteError::Config(format!("{url} does not hold repository {repository}: it has {found} {BOOTSTRAP_NAME}")))
+    Err(SiteError::config(format!("{url} does not hold repository {repository}: it has {found} {BOOTSTRAP_NAME}")))
 }
 
 async fn read_key_objects(site: &Site) -> Result<Vec<(String, Bytes)>, SiteError> {

@@ -12,9 +12,10 @@ use repo::{BackupInfo, Bootstrap, CommitKind, NewCommit, Opened, RepoError, Repo
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use site::Credentials;
+use types::problem::{Problem, Remedy, Span};
 use types::{
     Action, ClusterId, CommitReference, Condition, Epoch, ErrorKind, Generation, JobOperation, MaintenanceStep,
-    Operation, Record, RecordUpdate, Site, SiteId, Timestamp,
+    Operation, Record, RecordUpdate, Site, SiteId, Timestamp, text,
 };
 use wire::Failure;
 
@@ -126,7 +127,7 @@ impl UnfencedSite {
             return Ok(());
         }
         let open = move || {
-            let record = view.site(self.site).map_err(|error| site_failure(error.kind(), error))?;
+            let record = view.site(self.site).map_err(|error| site_failure(error.kind(), error.to_string()))?;
             let site = sites.open(&record).map_err(|error| failed(error.into()))?;
             Ok::<_, Failure>((site, record.repository))
         };
@@ -164,7 +165,7 @@ impl SiteAdmin {
         }
         if record.generation == former {
             let keys = self.repositories().keys(record).await;
-            let keys = keys.map_err(|error| site_failure(error.kind(), error))?;
+            let keys = keys.map_err(|error| site_failure(error.kind(), error.explain()))?;
             let step = Box::pin(self.readopt(record, &site, &keys)).await?;
             let audit = RecordUpdate::default().audited(Action::AdoptSite, record.name.clone());
             self.context().state.submit(Some(self.principal.clone()), audit.into()).await?;
@@ -240,15 +241,17 @@ impl SiteAdmin {
         }
         let Site { name, url, .. } = record;
         if self.context().state.read(|view| view.sites()).await?.len() > 1 {
-            wire::warning::add(&format!(
-                "{url} holds no repository, so backups to it fail until you run `holdfast site rebuild {name} --kit FILE`"
-            ));
+            wire::warning::add(
+                text!("{} holds no repository, so backups to it fail until it is rebuilt", Span::address(url))
+                    .remedy(Remedy::rebuild_site(name)),
+            );
             return Ok(());
         }
-        let message = format!(
-            "{url} holds no repository: if it is lost for good, run `holdfast site add` with a new name, move the policies \
-             there with `holdfast policy update --site`, and run `holdfast site remove {name}`"
-        );
+        let message = Problem::from(text!("{} holds no repository", Span::address(url))).with_remedies([
+            Remedy::add_other_site(),
+            Remedy::move_policies(),
+            Remedy::remove_site(name),
+        ]);
         Err(site_failure(ErrorKind::Conflict, message))
     }
 
@@ -309,6 +312,7 @@ async fn take_over(
     Ok((generation, epoch.unwrap_or_default(), head))
 }
 
+#[allow(clippy::needless_pass_by_value, reason = "for `map_err`")]
 fn failed(error: RepoError) -> Failure {
-    site_failure(error.kind(), error)
+    site_failure(error.kind(), error.explain())
 }

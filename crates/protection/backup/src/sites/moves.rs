@@ -24,7 +24,8 @@ use repo::{CommitKind, Inventory, ObjectNumber, Opened, OwnerObject, RepoError, 
 use serde::{Deserialize, Serialize};
 use site::settings::to_kit_url;
 use site::{Credentials, Site, SiteError};
-use types::{Action, CommitReference, MaintenanceStep, SiteId, SiteSettings, SiteState};
+use types::problem::{Problem, Remedy, Span, Text};
+use types::{Action, CommitReference, MaintenanceStep, SiteId, SiteSettings, SiteState, text};
 use wire::{Failure, invalid_setting, v1};
 
 use super::admin::{check_limit, connect, expect_repository};
@@ -79,7 +80,9 @@ impl SiteAdmin {
             return Err(refusal(&from, "this cluster has not adopted its repository").into());
         }
         if self.context().state.read(|view| Cause::MetadataReverted.is_held(&view)).await? {
-            return Err(refusal(&from, "the metadata has been reverted: see `holdfast cluster holds`").into());
+            return Err(
+                refusal(&from, Text::from("the metadata has been reverted").remedy(Remedy::list_holds())).into()
+            );
         }
         let types::Site { url, organization, location, settings, .. } = to;
         let credentials = self.store_credentials(&credentials, &Credentials::default()).await?;
@@ -105,9 +108,8 @@ impl SiteAdmin {
             is_same = Some(!new.list(head, None, 1).await?.is_empty());
         }
         if is_same != Some(true) {
-            let advice =
-                format!("run `holdfast site move {} {} --kit FILE` with the same options", record.name, record.url);
-            return Err(refusal(record, format!("that is not known to be the same store: {advice}")));
+            let remedy = Remedy::move_site(&record.name, &record.url);
+            return Err(refusal(record, Text::from("that is not known to be the same store").remedy(remedy)));
         }
         Ok(SiteHistory::note_departure(context, record, false).await?)
     }
@@ -168,8 +170,8 @@ impl Move {
     async fn attempt(&self, mover: &Mover, progress: &Progress) -> Result<v1::SiteMoveReport> {
         let Self { from, to, .. } = self;
         let (old, new) = futures::join!(Box::pin(mover.open(from)), Box::pin(mover.open(to)));
-        let new =
-            new.map_err(|error| refusal(from, format!("the new place needs a copy of its repository: {error}")))?;
+        let new = new
+            .map_err(|error| refusal(from, error.explain().context("the new place needs a copy of its repository")))?;
         let report = Mutex::new(v1::SiteMoveReport { url: to.url.clone(), ..Default::default() });
         let attempt = Attempt { job: self, mover, old, new, progress, report, read: Mutex::default() };
         Box::pin(attempt.run()).await?;
@@ -194,7 +196,7 @@ impl Mover {
             let site = context.limited(context.repositories(options).with_retries(&site), record.id);
             Ok(Repository::with_keys(&site, record.repository, &context.repositories(options).keys(record).await?))
         };
-        let silent = |_| SiteError::Config(format!("{} did not respond within {CONTACT_TIMEOUT:?}", record.url));
+        let silent = |_| SiteError::config(format!("{} did not respond within {CONTACT_TIMEOUT:?}", record.url));
         context.clock.timeout(CONTACT_TIMEOUT, Box::pin(open)).await.map_err(silent)?
     }
 }
@@ -243,11 +245,14 @@ impl Attempt<'_> {
         let Err(error) = left else {
             return Ok(Box::pin(context.state.update(&id.to_string(), By::NODE, finish)).await?);
         };
-        self.report.lock().warning = format!(
-            "the old place may not say that the repository has moved ({error}): repeat the move if it returns; replace every \
-             recovery kit, and repoint every standby with `holdfast cluster follow`, or they will use outdated backups without \
-             warning; also check `holdfast repo key list` for passphrases that you have removed since the copy was made"
+        let text = text!(
+            "the old place may not say that the repository has moved ({}): repeat the move if it \
+             returns; replace every recovery kit, and give the new one to every standby, or they \
+             will use outdated backups without warning",
+            Span::detail(error)
         );
+        let remedies = [Remedy::export_kit(&self.job.to.name), Remedy::list_passphrases()];
+        self.report.lock().warning = Some(wire::ErrorCode::SiteMoved.problem(text).with_remedies(remedies).into());
         Ok(())
     }
 
@@ -331,7 +336,7 @@ impl Attempt<'_> {
         let newest = newest.and_then(|name| Some(CommitReference { number: number(&name)?, name }));
         let older = newest.filter(|newest| head.as_ref().is_some_and(|head| newest.number < head.number));
         if older.is_some() && !accepts_older {
-            return Err(self.incomplete("it lacks the newest commits, which --accept-older would give up"));
+            return Err(self.incomplete_unless("it lacks the newest commits", Some(Remedy::accept_older_copy())));
         }
         let head = older.as_ref().or(head.as_ref()).map(|head| head.name.as_str());
         let inventory = Box::pin(Inventory::open(new.site(), new.id(), new.keys(), head)).await;
@@ -344,8 +349,12 @@ impl Attempt<'_> {
         self.refuse_damage(&damage)?;
         let (objects, missing) = Box::pin(tiered::locate(view, from.id, &inventory, &BTreeSet::new())).await?;
         if older.is_some() && missing > known.missing_tiered_blocks {
-            let advice = "run `holdfast fs recall /`, and delete the files that it cannot read, with their snapshots";
-            return Err(refusal(from, format!("the copy lacks tiered blocks ({missing}): {advice}")));
+            let text = text!(
+                "the copy lacks tiered blocks ({}): recall the files, and delete those that cannot \
+             be read, with their snapshots",
+                Span::value(missing)
+            );
+            return Err(refusal(from, text.remedy(Remedy::recall_files())));
         }
         let mut unread = Vec::new();
         for (number, location) in objects {
@@ -374,11 +383,24 @@ impl Attempt<'_> {
     }
 
     fn incomplete(&self, what: &str) -> MaintenanceError {
+        self.incomplete_unless(what, None)
+    }
+
+    /// Like [`Self::incomplete`], with a remedy that accepts the copy as it is.
+    fn incomplete_unless(&self, what: &str, acceptance: Option<Remedy>) -> MaintenanceError {
         let advice = match &self.old {
-            Ok(_) => "delete what is damaged in the copy, and thaw or heal (`holdfast repo verify`) what the old place cannot supply".to_owned(),
-            Err(error) => format!("the old place cannot complete it ({error})"),
+            Ok(_) => {
+                Text::from("delete what is damaged in the copy, and thaw or heal what the old place cannot supply")
+                    .remedy(Remedy::verify_site(&self.job.from.name))
+            }
+            Err(error) => text!("the old place cannot complete it ({})", Span::detail(error)).into(),
         };
-        refusal(&self.job.from, format!("the copy at {} is incomplete ({what}): {advice}", self.job.to.url))
+        let problem = advice.context(text!(
+            "the copy at {} is incomplete ({})",
+            Span::address(&self.job.to.url),
+            Span::detail(what)
+        ));
+        refusal(&self.job.from, problem.with_remedies(acceptance))
     }
 
     /// Takes steps 1 to 3 under the lock, which stops prunes, tiering and new backups.
@@ -388,7 +410,8 @@ impl Attempt<'_> {
         let probed = new.site().probe(&context.seed.uuid().to_string()).await?;
         Box::pin(lock.interrupt_jobs()).await?;
         let stopped = context.clock.timeout(COMMIT_TIMEOUT, Box::pin(lock.wait_for_jobs())).await;
-        stopped.map_err(|_| refusal(from, "a backup is still committing: see `holdfast job list`"))??;
+        stopped
+            .map_err(|_| refusal(from, Text::from("a backup is still committing").remedy(Remedy::list_jobs())))??;
         let older_head = Box::pin(self.complete(0)).await?;
         self.report.lock().was_older = older_head.is_some();
         let has_lock = Box::pin(self.check()).await?;
@@ -465,6 +488,6 @@ async fn check_lock(context: &BackupContext, record: &types::Site, old: Option<&
     Err(refusal(record, format!("the new place has a weaker Object Lock: give its bucket a default retention{needed}")))
 }
 
-fn refusal(site: &types::Site, reason: impl Into<String>) -> MaintenanceError {
+fn refusal(site: &types::Site, reason: impl Into<Problem>) -> MaintenanceError {
     MaintenanceError::CannotMove { site: site.name.clone(), reason: reason.into() }
 }

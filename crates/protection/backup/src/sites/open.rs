@@ -11,7 +11,8 @@ use repo::{Bootstrap, RepoError, WriterKeys};
 use runtime::blocking;
 use site::{Retry, Site, SiteError};
 use thiserror::Error;
-use types::{ErrorKind, NodeId, RepositoryId};
+use types::problem::{Problem, Remedy, Span};
+use types::{ErrorKind, RepositoryId, text};
 
 use crate::{BackupContext, Options};
 
@@ -23,14 +24,14 @@ pub enum OpenError {
     #[error(transparent)]
     Site(#[from] SiteError),
     /// The keystore lacks the repository's keys.
-    #[error("node {node} has no keys for site {site:?}: see `holdfast site test`, or connect to another node")]
-    NoKeys { site: String, node: NodeId },
+    #[error("node {node} has no keys for site {site:?}: try another node")]
+    NoKeys { site: String, node: Box<str> },
     /// No node has the keys, because the site awaits its adoption.
-    #[error("this cluster has not adopted site {site:?}: run `holdfast site adopt {site} --kit FILE`")]
+    #[error("this cluster has not adopted site {site:?}")]
     NotAdopted { site: String },
     /// The site timed out.
     #[error("site {site:?} at {url} did not respond within {limit:?} on node {node}: check the mount on that node")]
-    Timeout { site: String, url: String, node: NodeId, limit: Duration },
+    Timeout { site: String, url: String, node: Box<str>, limit: Duration },
     /// The URL does not hold the expected repository.
     #[error(
         "site {site:?} on node {node}: {url} {found}, expected repository {expected}; mount the correct volume and \
@@ -42,7 +43,7 @@ pub enum OpenError {
         /// The site URL.
         url: String,
         /// This node.
-        node: NodeId,
+        node: Box<str>,
         /// A description of what the URL holds.
         found: String,
         /// The expected repository.
@@ -51,6 +52,18 @@ pub enum OpenError {
 }
 
 impl OpenError {
+    /// Returns the error with its remedies.
+    pub fn explain(&self) -> Problem {
+        let remedy = match self {
+            Self::Site(error) => return error.explain(),
+            Self::NotAdopted { site } => Remedy::adopt_own_site(site),
+            Self::NoKeys { site, .. } | Self::Timeout { site, .. } | Self::WrongRepository { site, .. } => {
+                Remedy::test_site(site)
+            }
+        };
+        Problem::opaque(self.to_string()).remedy(remedy)
+    }
+
     /// Returns the error's category.
     pub fn kind(&self) -> ErrorKind {
         match self {
@@ -61,12 +74,14 @@ impl OpenError {
     }
 
     /// Describes the error for a per-node list of site problems.
-    pub(crate) fn problem(&self) -> String {
+    pub(crate) fn problem(&self) -> Problem {
         match self {
-            Self::Site(error) => error.to_string(),
-            Self::NoKeys { .. } | Self::NotAdopted { .. } => "no keys for the repository".to_owned(),
-            Self::Timeout { url, limit, .. } => format!("{url} did not respond within {limit:?}"),
-            Self::WrongRepository { url, found, .. } => format!("{url} {found}"),
+            Self::Site(error) => error.explain(),
+            Self::NoKeys { .. } | Self::NotAdopted { .. } => "no keys for the repository".into(),
+            Self::Timeout { url, limit, .. } => {
+                text!("{} did not respond within {}", Span::address(url), Span::value(format!("{limit:?}"))).into()
+            }
+            Self::WrongRepository { url, found, .. } => text!("{} {}", Span::address(url), Span::detail(found)).into(),
         }
     }
 }
@@ -102,7 +117,7 @@ impl BackupContext {
     }
 
     /// Probes a site and returns why this node cannot use it, or `None` if it can.
-    pub async fn site_problem(&self, site: &types::Site, options: &Options) -> Option<String> {
+    pub async fn site_problem(&self, site: &types::Site, options: &Options) -> Option<Problem> {
         // Brief retries, so that one 503 does not disqualify the node.
         let opening = (options.check_deadline / 3, Retry::new(&self.clock, 5, options.retry_first / 10));
         let repositories = Repositories { opening, ..self.repositories(options) };
@@ -139,7 +154,10 @@ impl Repositories {
             None if record.awaits_adoption() => return Err(OpenError::NotAdopted { site: record.name.clone() }),
             None => {}
         }
-        Err(OpenError::NoKeys { site: record.name.clone(), node: self.context.node })
+        Err(OpenError::NoKeys {
+            site: record.name.clone(),
+            node: self.context.node_subject(self.context.node).text.into(),
+        })
     }
 
     /// Verifies that a site holds the expected repository.
@@ -153,7 +171,13 @@ impl Repositories {
         };
         let site = record.name.clone();
         let url = record.url.clone();
-        Err(OpenError::WrongRepository { site, url, node: self.context.node, found, expected: record.repository })
+        Err(OpenError::WrongRepository {
+            site,
+            url,
+            node: self.context.node_subject(self.context.node).text.into(),
+            found,
+            expected: record.repository,
+        })
     }
 
     /// Applies the deadline and the retries for requests.
@@ -182,8 +206,9 @@ impl Repositories {
 
     async fn in_time<T>(&self, record: &types::Site, step: impl Future<Output = T>) -> Result<T, OpenError> {
         let (limit, _) = self.opening;
-        let node = self.context.node;
-        let timeout = |_| OpenError::Timeout { site: record.name.clone(), url: record.url.clone(), node, limit };
+        let node = || self.context.node_subject(self.context.node).text.into();
+        let timeout =
+            |_| OpenError::Timeout { site: record.name.clone(), url: record.url.clone(), node: node(), limit };
         self.context.clock.timeout(limit, step).await.map_err(timeout)
     }
 }

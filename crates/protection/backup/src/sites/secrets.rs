@@ -17,6 +17,7 @@ use repo::WriterKeys;
 use runtime::{Clock, blocking};
 use site::{Config, Credentials, Operation, Site, SiteError, Veto};
 use tokio::time::Instant;
+use types::problem::Remedy;
 use types::{ClusterRole, ErrorKind, RepositoryId};
 use wire::{ErrorCode, Failure};
 
@@ -25,9 +26,9 @@ use super::{Move, ReadKey, TieringKey};
 use crate::{Keys, Meter, Sites};
 
 /// Why the requests to a site fail that was opened before its move.
-pub(super) const JUST_MOVED: &str = "the site has just moved: try again";
+const JUST_MOVED: &str = "the site has just moved: try again";
 /// Why a former primary cannot write even to a site at which it has not been fenced.
-const NOT_PRIMARY: &str = "this cluster is not the primary, so its files may be outdated: see `holdfast status`";
+const NOT_PRIMARY: &str = "this cluster is not the primary, so its files may be outdated";
 /// How long credentials may wait for their commit; far longer than a request lives.
 const UNCOMMITTED_GRACE: Duration = Duration::from_mins(30);
 /// How long a site's credentials from before this process may wait; longer than a proposal lives. If their request is still
@@ -264,8 +265,9 @@ impl Sites for Secrets {
             // A prepared commit is never abandoned.
             let is_write = matches!(operation, Operation::Put | Operation::Delete) && !now.has_pending_commit();
             let is_stale = is_write && !super::promotion::writes_to_sites(role.as_ref());
-            let reason = (now.arrival > generation).then_some(JUST_MOVED).or(is_stale.then_some(NOT_PRIMARY))?;
-            Some(Veto { kind: ErrorKind::Conflict, reason: reason.to_owned() })
+            let moved = (now.arrival > generation).then(|| ErrorCode::SiteMoved.problem(JUST_MOVED));
+            let stale = || is_stale.then(|| ErrorCode::NotPrimary.problem(NOT_PRIMARY).remedy(Remedy::show_status()));
+            Some(Veto { kind: ErrorKind::Conflict, reason: moved.or_else(stale)? })
         };
         Ok(if record.is_read_only() { site.read_only() } else { site.guarded(veto) })
     }
@@ -277,8 +279,7 @@ impl Sites for Secrets {
 /// This node has not received them.
 pub fn site_credentials(keystore: &Keystore, record: &types::Site) -> Result<Credentials, SiteError> {
     let Some(id) = record.credentials else { return Ok(Credentials::default()) };
-    let name = &record.name;
-    let advice = || format!("this node has not received them; if that persists, run `holdfast site update {name}`");
+    let advice = || "this node has not received them; if that persists, set them again".to_owned();
     stored(keystore, id).ok_or_else(|| SiteError::NoCredentials { site: record.url.clone(), advice: advice() })
 }
 

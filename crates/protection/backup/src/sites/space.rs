@@ -14,7 +14,7 @@ use repo::names::BOOTSTRAP_NAME;
 use runtime::{Clock, Space};
 use serde::{Deserialize, Serialize};
 use site::{Location, SiteError};
-use types::problem::{Span, Text};
+use types::problem::{Problem, Remedy, Span, Text};
 use types::{Epoch, Record, Site, SiteId, Timestamp, text};
 use wire::{AlertCode, v1};
 
@@ -74,13 +74,15 @@ impl SiteSpace {
     }
 
     /// Describes the half-deleted backups.
-    pub fn damage(&self, site: &str) -> Option<String> {
+    pub fn damage(&self, site: &str) -> Option<Problem> {
         let first = self.half_deleted.first()?;
         let backups = Vec::from_iter(self.half_deleted.iter().map(Epoch::to_string)).join(", ");
-        Some(format!(
-            "an unfinished deletion may have removed data of backups that are still listed ({backups}): delete each, as with \
-             `holdfast backup delete {first} --site {site}`"
-        ))
+        let text = text!(
+            "an unfinished deletion may have removed data of backups that are still listed ({}): \
+             delete each",
+            Span::value(backups)
+        );
+        Some(wire::ErrorCode::Damaged.problem(text).remedy(Remedy::delete_backup(first, site)))
     }
 
     /// Notes that the site has refused a write, if that is what `error` says.

@@ -9,7 +9,7 @@ use namespace::{StoreError, View};
 use repo::{DamagedFile, ObjectNumber};
 use serde::{Deserialize, Serialize};
 use types::encoding::is_default;
-use types::problem::Span;
+use types::problem::{Problem, Remedy, Span};
 use types::{Epoch, Lin, Record, SetId, Timestamp, text};
 use wire::{AlertCode, InvalidMessage, v1};
 
@@ -105,7 +105,7 @@ pub struct Verification {
     /// When damage was found that no verification has tried to heal yet.
     pub suspected: Option<Timestamp>,
     /// When and why the last verification failed, if it did.
-    pub failure: Option<(Timestamp, String)>,
+    pub failure: Option<(Timestamp, Problem)>,
     /// Missing and corrupt objects that backups or tiered blocks still reference.
     pub lost: BTreeSet<ObjectNumber>,
     /// The first of the files that have data in those objects.
@@ -307,35 +307,43 @@ impl Verification {
         Some(AlertCode::LocksNotExtended.alert(site, summary))
     }
 
-    /// Describes what needs attention.
-    pub(crate) fn problems(&self) -> Vec<String> {
-        let failure = self.failure.iter().map(|(_, reason)| format!("the last verification failed: {reason}"));
-        let suspected = self.suspected.map(|_| "data objects are lost and have not been uploaded again yet".to_owned());
+    /// Describes what needs attention at the site of this name.
+    pub(crate) fn problems(&self, site: &str) -> Vec<Problem> {
+        let verify = || Remedy::verify_site(site);
+        let failure = self.failure.iter().map(|(_, reason)| reason.clone().context("the last verification failed"));
+        let suspected = self.suspected.map(|_| "data objects are lost and have not been uploaded again yet".into());
         let files = self.damaged_files_total;
-        let lost = (files > 0).then(|| format!("files that are lost from some backups and cannot be healed: {files}"));
+        let lost =
+            (files > 0).then(|| text!("files that are lost from some backups and cannot be healed: {}", files).into());
         let bytes = self.lost_tiered_bytes;
         let tiered = (bytes > 0).then(|| {
-            format!("{bytes} bytes of tiered data are in lost or damaged objects: run `holdfast fs recall /` to save what is readable")
+            text!("{} bytes of tiered data are in lost or damaged objects: save what is readable", bytes)
+                .remedy(Remedy::recall_files())
         });
-        let read = self.failed_read.as_ref().map(|(_, reason)| {
-            format!("a read of tiered data failed: {reason}; `holdfast repo verify` checks the site again")
-        });
+        let read = self
+            .failed_read
+            .as_ref()
+            .map(|(_, reason)| text!("a read of tiered data failed: {}", Span::detail(reason)).remedy(verify()));
         let blocks = self.missing_tiered_blocks;
         let missing = (blocks > 0).then(|| {
-            format!(
-                "{blocks} tiered blocks are missing: recall or delete their files, then repeat `holdfast site rebuild`"
+            text!(
+                "{} tiered blocks are missing: recall or delete their files, then repeat the rebuild",
+                Span::value(blocks)
             )
+            .remedy(Remedy::rebuild_site(site))
         });
         let head = self.lost_head.as_ref().map(|name| {
-            format!(
-                "both copies of {name} or of its manifest were lost, and the cluster used its own: find the cause, then \
-                 run `holdfast repo verify`"
+            text!(
+                "both copies of {} or of its manifest were lost, and the cluster used its own: find the cause",
+                Span::value(name)
             )
+            .remedy(verify())
         });
-        let lost = lost.into_iter().chain(tiered).chain(read).chain(missing).chain(head);
         let drill = self.drill.as_ref().and_then(|drill| drill.failure.as_ref());
-        let drill = drill.map(|reason| format!("the last restore drill failed: {reason}"));
-        failure.chain(suspected).chain(lost).chain(drill).chain(self.damaged_metadata.iter().cloned()).collect()
+        let drill = drill.map(|reason| text!("the last restore drill failed: {}", Span::detail(reason)).into());
+        let metadata = self.damaged_metadata.iter().map(Problem::opaque);
+        let damage = [suspected, lost, tiered, read, missing, head, drill].into_iter().flatten().chain(metadata);
+        failure.chain(damage).map(|problem| problem.or_code(wire::ErrorCode::Verification)).collect()
     }
 
     /// Returns the record as the API presents it.
@@ -356,7 +364,7 @@ impl Verification {
             verified: time(&self.verified),
             data_read: time(&self.data_read),
             next_run: self.next_run().map(Into::into),
-            problems: self.problems(),
+            problems: self.problems(&site.name).into_iter().map(Into::into).collect(),
             lost_objects: self.lost.len() as u64,
             damaged_files: self.damaged_files.iter().cloned().map(file).collect(),
             damaged_files_total: self.damaged_files_total,

@@ -45,6 +45,6 @@ pub(crate) fn job_error(error: MaintenanceError) -> JobError {
     match error {
         MaintenanceError::State(cause) => Failure::from(cause).into(),
         MaintenanceError::Heal(cause) if cause.is_interruption() => (*cause).into(),
-        _ => JobError::Failed(Failure::new(error.kind(), ErrorCode::Verification, error.to_string())),
+        _ => JobError::Failed(Failure::explained(error.kind(), ErrorCode::Verification, error.explain())),
     }
 }

@@ -68,7 +68,7 @@ impl Maintainer {
         let site = target.site.clone();
         let result = Box::pin(self.verify_and_heal(target, read, progress)).await;
         if let Err(error) = &result {
-            let failure = (self.context.now(), error.to_string());
+            let failure = (self.context.now(), error.explain());
             Verification::update(&self.context, &site, |record| record.failure = Some(failure.clone())).await?;
         }
         result
@@ -237,7 +237,7 @@ const ABSENCE_MAX: Duration = Duration::from_hours(35 * 24);
 
 /// Exported as `repository_NAME{site}`.
 const GAUGES: [Definition<Verification>; 9] = [
-    ("healthy", "1 unless a verification or drill failed or left damage", |of| Some(of.problems().is_empty().into())),
+    ("healthy", "1 unless a verification or drill failed or left damage", |of| Some(of.problems("").is_empty().into())),
     ("lost_objects", "Missing or corrupt data objects that backups reference", |of| of.lost.len().try_into().ok()),
     ("damaged_files", "Files that some backup cannot restore", |of| of.damaged_files_total.try_into().ok()),
     ("verified_timestamp_seconds", "Unix time of the last verification", |of| Some(of.verified.as_ref()?.time.seconds)),

@@ -24,7 +24,7 @@ async fn only_unreadable_extent_is_retried() {
         let before = cluster.blocks_fetched();
         let job = cluster.back_up(&policy).await;
         assert_eq!(cluster.blocks_fetched() - before, expected_reads);
-        assert!(job.is_partial() && job.totals.warnings[0].contains("/data/large"), "{job:?}");
+        assert!(job.is_partial() && job.totals.warnings[0].to_string().contains("/data/large"), "{job:?}");
         let (out, report) = restore_into(&cluster, &job).await;
         assert_eq!((report.restored.files, report.failed, report.unreadable), (1, 1, 1));
         assert!(!out.join("data/large").exists());

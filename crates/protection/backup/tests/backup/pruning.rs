@@ -153,7 +153,7 @@ async fn failed_automatic_prune_raises_an_alert() {
             None => runtime::Clock::real().sleep(Duration::from_millis(20)).await,
         }
     };
-    assert!(failed.problems[0].contains("is not the one that this cluster wrote last"), "{failed:?}");
+    assert!(failed.problems[0].to_string().contains("is not the one that this cluster wrote last"), "{failed:?}");
     cluster.stop().await;
 }
 
@@ -291,7 +291,7 @@ async fn new_hold_stops_a_running_prune() {
     let prune = Box::pin(maintainer.prune(cluster.site_record.id, Duration::ZERO));
     let (pruned, ()) = futures::join!(prune, hold_at(&gate, &cluster));
     assert_eq!(cluster.repository().await.backups().len(), 2);
-    assert!(pruned.unwrap_err().to_string().contains("holdfast cluster holds"));
+    assert!(pruned.unwrap_err().explain().for_shell().contains("holdfast cluster holds"));
     cluster.stop().await;
 }
 

@@ -107,11 +107,12 @@ async fn job_fails_with_each_nodes_problem_if_none_has_site() {
     cluster.kill(gone).await;
     let job = cluster.start_job(&policy, first);
     let reason = cluster.fail(&job).await;
-    let found = |node| format!("node {node}: {} holds no repository: it has no holdfast.json", cluster.site_record.url);
-    for part in ["\"offsite\"", &REPOSITORY.to_string(), &found(first), &found(second), "mount there"] {
+    let found =
+        |node| format!("node n{node}: {} holds no repository: it has no holdfast.json", cluster.site_record.url);
+    for part in ["site offsite", &REPOSITORY.to_string(), &found(first), &found(second), "holdfast site test offsite"] {
         assert!(reason.contains(part), "{part}: {reason}");
     }
-    assert!(!reason.contains(&format!("node {gone}")), "{reason}");
+    assert!(!reason.contains(&format!("node n{gone}")), "{reason}");
     assert!(dirs.iter().all(|dir| is_empty(dir)));
     cluster.stop().await;
 }
@@ -248,7 +249,7 @@ async fn job_fails_if_mount_hangs_everywhere() {
     let reason = cluster.fail(&job).await;
     for node in &cluster.nodes {
         assert!(
-            reason.contains(&format!("node {node}: {} did not respond within", cluster.site_record.url)),
+            reason.contains(&format!("node n{node}: {} did not respond within", cluster.site_record.url)),
             "{reason}"
         );
     }

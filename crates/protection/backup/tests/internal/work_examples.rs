@@ -28,7 +28,7 @@ pub fn report() -> Report {
         units: vec![unit().name.to_string()],
         unreadable: vec![(Lin(8), 4096)],
     });
-    let failure = Some("access denied".to_owned());
+    let failure = Some("access denied".into());
     Report { job, fence, worker, object, units: vec![unit().name], lins: 4, failure, rejected: true }
 }
 

@@ -10,6 +10,7 @@ mod timing;
 use jiff::tz::TimeZone;
 use thiserror::Error;
 use types::ScheduleSpec;
+use types::problem::{Problem, Span};
 
 pub use calendar::{Calendar, utc};
 pub use retention::{keeping_rules, retained, rules};
@@ -38,6 +39,18 @@ pub enum SpecError {
     /// The name cannot be part of a snapshot's name.
     #[error("invalid name {0:?}: use 1 to {NAME_LENGTH_MAX} bytes without slashes or control characters")]
     Name(String),
+}
+
+impl SpecError {
+    /// Returns the error with the setting that it concerns.
+    pub fn explain(&self) -> Problem {
+        let whole = Problem::opaque(self.to_string());
+        match self {
+            Self::Expression { .. } => whole.context(Span::setting("schedule")),
+            Self::TimeZone(_) => whole.context(Span::setting("timezone")),
+            Self::Name(_) => whole,
+        }
+    }
 }
 
 /// Checks all settings of a schedule, for both the command line and the server.

@@ -61,7 +61,7 @@ mod tests {
     #[test]
     fn retries_back_off_but_never_delay_a_slot() {
         let next = |interval, count, retry_pending| {
-            let failure = Some(RunFailure { at: at(100), count, reason: String::new(), retry_pending });
+            let failure = Some(RunFailure { at: at(100), count, reason: "failed".into(), retry_pending });
             let state = ScheduleState { failure, ..ScheduleState::default() };
             Timing::of(&every(interval), &state, at(100)).unwrap().next_run.unwrap().seconds
         };

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use rustix::io::Errno;
 use thiserror::Error;
 use types::ErrorKind;
+use types::problem::{Problem, Remedy};
 
 use crate::RelativePath;
 
@@ -16,7 +17,7 @@ pub type Result<T, E = TargetError> = std::result::Result<T, E>;
 #[expect(missing_docs, reason = "the messages explain the fields that have no comment")]
 pub enum TargetError {
     /// The directory is not empty and overwriting was not requested.
-    #[error("the target {} is not empty: choose an empty directory, or use --overwrite", path.display())]
+    #[error("the target {} is not empty: choose an empty directory", path.display())]
     NotEmpty { path: PathBuf },
     /// The target directory cannot be created, opened or synced.
     #[error("cannot {action} the target {}: {source}", path.display())]
@@ -30,6 +31,12 @@ pub enum TargetError {
 }
 
 impl TargetError {
+    /// Returns the error with its remedies.
+    pub fn explain(&self) -> Problem {
+        let overwrite = matches!(self, Self::NotEmpty { .. }).then(Remedy::overwrite_files);
+        Problem::opaque(self.to_string()).with_remedies(overwrite)
+    }
+
     /// Returns the message without the path `at`, for callers that print the path themselves.
     pub fn reason(&self, at: &RelativePath) -> String {
         match self {

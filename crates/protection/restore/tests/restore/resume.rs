@@ -37,7 +37,7 @@ async fn interrupt() -> (Fixture, PathBuf) {
     .await;
     let allowed = Arc::new(AtomicI64::new(i64::MAX));
     let left = Arc::clone(&allowed);
-    let outage = || Veto { kind: ErrorKind::Unavailable, reason: "outage".to_owned() };
+    let outage = || Veto { kind: ErrorKind::Unavailable, reason: "outage".into() };
     fixture.site = fixture.site.guarded(move |_| (left.fetch_sub(1, Ordering::Relaxed) <= 0).then(outage));
     let plan = fixture.plan(IMAGE, Options::Tiny).await.unwrap();
     plan.summary().await.unwrap();

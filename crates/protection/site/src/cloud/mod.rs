@@ -21,6 +21,7 @@ use object_store::path::Path;
 use object_store::{GetOptions, ObjectStoreExt as _, PutMode};
 use parking_lot::Mutex;
 use runtime::{Clock, blocking};
+use types::problem::Problem;
 use types::{ErrorKind, SiteSettings};
 
 use self::fault::{Class, Fault};
@@ -158,6 +159,10 @@ impl Cloud {
         if fault.class == Class::OverQuota && operation == Operation::Put {
             return SiteError::Full { site, name, reason };
         }
+        let reason = Box::new(Problem::join(
+            [reason.into(), *fault.advice].into_iter().filter(|part| !part.text.is_empty()),
+            "; ",
+        ));
         SiteError::Request { site, name, operation, kind, reason }
     }
 

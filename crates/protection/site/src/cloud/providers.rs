@@ -8,6 +8,7 @@ use object_store::list::PaginatedListStore;
 use object_store::path::Path;
 use object_store::{Attribute, ObjectStore, PutMode, PutOptions, RetryConfig};
 use types::SiteSettings;
+use types::problem::Span;
 
 use super::azure::Azure;
 use super::fault::{Class, Fault};
@@ -16,11 +17,9 @@ use super::transport::{Connector, Pool};
 use crate::settings::{http_url, validate};
 use crate::{Bucket, Config, Environment, Identity, Location, Provider, Result, SiteError};
 
-const AWS_HELP: &str =
-    "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, pass --credentials-file, or attach an instance role";
-const AZURE_HELP: &str =
-    "set AZURE_STORAGE_KEY or AZURE_STORAGE_SAS_TOKEN, pass --credentials-file, or assign a managed identity";
-const GOOGLE_HELP: &str = "set GOOGLE_APPLICATION_CREDENTIALS, pass --credentials-file, or attach a service account";
+const AWS_HELP: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or attach an instance role";
+const AZURE_HELP: &str = "set AZURE_STORAGE_KEY or AZURE_STORAGE_SAS_TOKEN, or assign a managed identity";
+const GOOGLE_HELP: &str = "set GOOGLE_APPLICATION_CREDENTIALS, or attach a service account";
 
 pub trait Store: ObjectStore + PaginatedListStore {}
 impl<T: ObjectStore + PaginatedListStore> Store for T {}
@@ -74,7 +73,10 @@ impl Client {
         let hosted = virtual_endpoint(bucket, settings).filter(|_| is_virtual_hosted);
         let token = environment.variable("AWS_CONTAINER_AUTHORIZATION_TOKEN");
         let connector = Connector {
-            endpoint: http_url("--endpoint", hosted.as_ref().or(settings.endpoint.as_ref()).unwrap_or(&public))?,
+            endpoint: http_url(
+                Span::setting("endpoint"),
+                hosted.as_ref().or(settings.endpoint.as_ref()).unwrap_or(&public),
+            )?,
             ca_certificates: settings.ca_certificates.clone(),
             proxy: settings.proxy.as_ref().map(|proxy| proxy.replacen("://", &login, 1)),
             container_token: token.and_then(|token| token.parse().ok()),
@@ -136,7 +138,7 @@ impl Client {
 /// Returns the endpoint for virtual-hosted requests, if the store is compatible with S3 and has a domain name.
 pub fn virtual_endpoint(bucket: &Bucket, settings: &SiteSettings) -> Option<String> {
     let endpoint = settings.endpoint.as_ref().filter(|_| bucket.provider == Provider::S3)?;
-    http_url("--endpoint", endpoint).ok()?.domain()?;
+    http_url(Span::setting("endpoint"), endpoint).ok()?.domain()?;
     Some(endpoint.replacen("://", &format!("://{}.", bucket.name), 1))
 }
 
@@ -172,7 +174,7 @@ fn s3(
     ] {
         let Some(mut value) = environment.variable(name) else { continue };
         if matches!(key, S3Key::StsEndpoint | S3Key::MetadataEndpoint) {
-            value = http_url(name, &value)?.as_str().trim_end_matches('/').to_owned();
+            value = http_url(Span::value(name), &value)?.as_str().trim_end_matches('/').to_owned();
         }
         builder = builder.with_config(key, value);
     }

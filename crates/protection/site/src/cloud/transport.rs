@@ -19,6 +19,8 @@ use object_store::client::{
 use parking_lot::Mutex;
 use reqwest::{Body, Certificate, NoProxy, Proxy, dns, redirect};
 use runtime::{Clock, blocking};
+use types::problem::{Remedy, Span, Text};
+use types::text;
 use url::Url;
 
 use super::fault::{Class, Fault};
@@ -138,7 +140,8 @@ impl HttpService for Transport {
             if !self.connector.is_store(&url) {
                 let help = self.connector.credentials_help;
                 fault =
-                    Fault::new(Class::NoToken, format!("no credentials: {help} (the token service failed: {fault})"));
+                    Fault::new(Class::NoToken, format!("no credentials: {help} (the token service failed: {fault})"))
+                        .advising(Text::from("or give them with the site").remedy(Remedy::give_credentials()));
             }
             HttpError::new(HttpErrorKind::Unknown, fault)
         })
@@ -189,8 +192,9 @@ impl Transport {
         // The parser would take any other document for an empty listing.
         if is_page || (is_listing && !listing::is_listing(&String::from_utf8_lossy(&body))) {
             self.connector.pool.clear();
-            let message = "the response is not that of an object store: check --endpoint and any proxy";
-            return Err(Fault::new(Class::Transient, message));
+            let message = "the response is not that of an object store";
+            return Err(Fault::new(Class::Transient, message)
+                .advising(text!("check the {} and any proxy", Span::setting("endpoint"))));
         }
         if is_listing {
             body = listing::encode_keys(&String::from_utf8_lossy(&body)).into_bytes();

@@ -9,7 +9,8 @@ use std::ops::Range;
 use bytes::Bytes;
 use quick_cache::sync::Cache;
 use serde::Deserialize;
-use types::Timestamp;
+use types::problem::Span;
+use types::{Timestamp, text};
 
 use super::Cloud;
 use super::fault::{Class, Fault};
@@ -164,7 +165,12 @@ impl Entry {
 }
 
 fn read_only<'a, T>() -> Reply<'a, T> {
-    Box::pin(async { Err(SiteError::config("an earlier state of a bucket cannot be changed: omit --version-at")) })
+    Box::pin(async {
+        Err(SiteError::config(text!(
+            "an earlier state of a bucket cannot be changed: omit {}",
+            Span::setting("version-at")
+        )))
+    })
 }
 
 impl Backend for VersionsAt {

@@ -21,6 +21,7 @@ use repo::RepoError;
 use runtime::{Clock, Files};
 use site::SiteError;
 use thiserror::Error;
+use types::problem::{Problem, Remedy};
 use types::{ErrorKind, SiteId};
 use wire::ErrorCode;
 
@@ -86,16 +87,13 @@ pub enum TierError {
     #[error(transparent)]
     Repository(#[from] RepoError),
     /// The node lacks the key of an object, or the site's tiering key.
-    #[error(
-        "this node lacks the keys for that data at site {site:?}: `holdfast fs tier PATH` and `holdfast fs recall PATH` \
-         grant them"
-    )]
+    #[error("this node lacks the keys for that data at site {site:?}")]
     NoKey { site: String },
     /// The site did not return a block in time.
     #[error("the site that holds the data did not respond in time")]
     Timeout,
     /// The repository's tables do not list a tiered block.
-    #[error("site {site:?} has lost a tiered block: run `holdfast repo verify {site}`")]
+    #[error("site {site:?} has lost a tiered block")]
     Lost { site: String },
     /// A prune is running, or new commits keep invalidating the verification.
     #[error("site {site:?} is being pruned or changed: try again when that has finished")]
@@ -118,7 +116,13 @@ impl From<TierError> for wire::Failure {
             error if error.is_damage() => (ErrorKind::Corrupt, ErrorCode::Site),
             _ => (ErrorKind::Unavailable, ErrorCode::Site),
         };
-        Self::new(kind, code, format!("cannot access tiered data: {error}"))
+        let problem = match &error {
+            TierError::Repository(error) => error.explain(),
+            TierError::NoKey { .. } => Problem::opaque(error.to_string()).remedy(Remedy::grant_tiering_keys()),
+            TierError::Lost { site } => Problem::opaque(error.to_string()).remedy(Remedy::verify_site(site)),
+            _ => error.to_string().into(),
+        };
+        Self::explained(kind, code, problem).context("cannot access tiered data")
     }
 }
 

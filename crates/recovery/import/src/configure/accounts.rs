@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 
 use backup::Configuration;
 use control::secrets::SharedSecret;
-use types::{Condition, LocalGroup, LocalUser, Record, RecordUpdate, SmbDomain, Stored};
+use types::problem::{Remedy, Span};
+use types::{Condition, LocalGroup, LocalUser, Record, RecordUpdate, SmbDomain, Stored, text};
 
 use super::records::{UNTRUSTED, saved_records};
 use super::{Configurer, Secrets};
@@ -43,7 +44,10 @@ impl Configurer<'_> {
             self.add_record(name, user).await?;
         }
         for (reason, count) in reset {
-            self.job.warn(format!("SMB passwords were not restored ({count}): {reason}; see `holdfast user passwd`"));
+            self.job.warn(
+                text!("SMB passwords were not restored ({}): {}", Span::value(count), Span::detail(reason))
+                    .remedy(Remedy::set_password()),
+            );
         }
         Ok(())
     }

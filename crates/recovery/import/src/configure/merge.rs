@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use backup::{Configuration, SHARE_LINK, SavedRecord};
 use namespace::{Failure, View};
 use serde_json::{Value, json};
+use types::problem::Problem;
 use types::{ClusterId, Condition, RecordUpdate, RecordWrite, Stored, User};
 
 use super::records::write_records;
@@ -29,7 +30,7 @@ pub async fn merge_withdrawals(
     context: &ImportContext,
     mut known: Configuration,
     later: &Configuration,
-) -> Result<Vec<String>> {
+) -> Result<Vec<Problem>> {
     let before = servable_documents(&known);
     narrow(&mut known, later);
     spare_own_admins(context, &mut known).await?;
@@ -62,7 +63,7 @@ struct Withdrawn {
 
 impl Withdrawn {
     /// Returns the writes that take them from the cluster, and warnings. Performs blocking I/O.
-    fn plan(&self, view: &View) -> Result<(Vec<RecordWrite>, Vec<String>), Failure> {
+    fn plan(&self, view: &View) -> Result<(Vec<RecordWrite>, Vec<Problem>), Failure> {
         let mut own = Configuration::current(view)?;
         let present = documents(&own);
         let warnings = self.take_from(&mut own);
@@ -79,7 +80,7 @@ impl Withdrawn {
     }
 
     /// Takes them from a configuration of this cluster. Returns warnings.
-    fn take_from(&self, own: &mut Configuration) -> Vec<String> {
+    fn take_from(&self, own: &mut Configuration) -> Vec<Problem> {
         own.cluster = Some(self.cluster);
         let mut merged = own.clone();
         let present = documents(own);

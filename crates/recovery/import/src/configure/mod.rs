@@ -26,9 +26,10 @@ use control::{StateError, optional};
 use repo::{ReaderKeys, Repository};
 use site::Credentials;
 use tiering::AccessesReset;
+use types::problem::{Remedy, Span, Text};
 use types::{
     Action, Change, Condition, ErrorKind, Generation, ImportStep, Operation, Outcome, Policy, PolicySpec,
-    QuotaOperation, RecordUpdate, Registration, ScheduleOperation, Site, SiteId, SiteSettings, SiteState, Target,
+    QuotaOperation, RecordUpdate, Registration, ScheduleOperation, Site, SiteId, SiteSettings, SiteState, Target, text,
 };
 
 pub use self::credentials::{UserCredentials, WithdrawnTokens};
@@ -134,8 +135,11 @@ pub async fn detach(context: &ImportContext, job: &mut Job) -> Result<()> {
     let grant = Grant::load(context, job.id).await.ok();
     let Some(mut saved) = kept::of_primary(context, job).await? else {
         job.warn(
-            "the primary's certificates, schedules, sites and policies cannot be read: adopt the sites in `holdfast site \
-             list`, and create what is missing",
+            Text::from(
+                "the primary's certificates, schedules, sites and policies cannot be read: adopt the \
+             sites, and create what is missing",
+            )
+            .remedy(Remedy::list_sites()),
         );
         let mut own = context.state.read(|view| Configuration::current(&view)).await?;
         context.state.propose(FirstId::after(&own, job)).await?;
@@ -237,10 +241,12 @@ impl Configurer<'_> {
                 // Its backups would lack its files, and retention would expire the ones that have them.
                 spec.schedule.paused = true;
                 state.propose(Operation::Register(Registration::UpdatePolicy { spec, modified })).await?;
-                self.job.warn(format!(
-                    "policy {name:?} is paused, because the standby did not follow it: restore its files with `holdfast \
-                     restore --to-cluster`, then run `holdfast policy resume {name}`"
-                ));
+                let text = text!(
+                    "policy {} is paused, because the standby did not follow it: restore its files, and \
+             then resume it",
+                    Span::policy(&name)
+                );
+                self.job.warn(text.remedy(Remedy::restore_path()).remedy(Remedy::resume_policy(&name)));
             }
         }
         Ok(())

@@ -4,7 +4,8 @@
 
 use backup::{Configuration, SavedPool};
 use control::{By, optional};
-use types::{ErrorKind, Labels, Lin, Operation, Pool, PoolId, PoolOperation};
+use types::problem::{Remedy, Span};
+use types::{ErrorKind, Labels, Lin, Operation, Pool, PoolId, PoolOperation, text};
 
 use super::Configurer;
 use crate::Result;
@@ -50,10 +51,14 @@ impl Configurer<'_> {
                     };
                     state.update(&node.id.to_string(), By::NODE, label).await?;
                 }
-                None => self.job.warn(format!(
-                    "the labels of node {name:?} ({labels}) were not restored, because no node has that name: see \
-                     `holdfast node update`"
-                )),
+                None => self.job.warn(
+                    text!(
+                        "the labels of node {} ({}) were not restored, because no node has that name",
+                        Span::node(name),
+                        Span::value(labels)
+                    )
+                    .remedy(Remedy::label_node()),
+                ),
             }
         }
         for SavedPool { pool, directories, best_effort } in &saved.pools {
@@ -71,7 +76,11 @@ impl Configurer<'_> {
         let replicas = saved.replicas_chosen.unwrap_or(saved.replicas);
         let what = format!("the replica count {replicas} of pool {:?}", saved.name());
         if usize::from(replicas) > nodes {
-            self.job.warn(format!("{what} was not restored: add nodes, then run `holdfast pool set`"));
+            self.job.warn(
+                text!("{} was not restored: the cluster has too few nodes", Span::value(what))
+                    .remedy(Remedy::join_node())
+                    .remedy(Remedy::change_pool(saved.name())),
+            );
             return Ok(());
         }
         let constraint = saved.constraint.clone();
@@ -88,7 +97,11 @@ impl Configurer<'_> {
         let pools = self.context.state.read(|view| view.pools()).await?;
         let pool = pools.iter().find(|pool| pool.constraint == saved.constraint);
         let Some(pool) = pool.filter(|_| usize::from(policy.scheme.shards()) <= nodes) else {
-            self.job.warn(format!("{what} was not restored: add nodes, then run `holdfast pool set`"));
+            self.job.warn(
+                text!("{} was not restored: the cluster has too few nodes", Span::value(what))
+                    .remedy(Remedy::join_node())
+                    .remedy(Remedy::change_pool(saved.name())),
+            );
             return Ok(());
         };
         let set = PoolOperation::SetErasure { pool: pool.id, erasure: Some(policy) };

@@ -6,9 +6,10 @@ use backup::{BILLING_SETTINGS, Configuration, NOTIFICATION, SHARE_FIGURES, SHARE
 use control::secrets::{NotificationSecret, SharedSecret};
 use control::{By, optional};
 use futures::future::join_all;
+use types::problem::{Remedy, Span};
 use types::{
     AccessLists, Condition, DomainAccount, Export, FloatingAddress, LocalGroup, LocalUser, Record, RecordUpdate,
-    RecordWrite, SmbDomain, User,
+    RecordWrite, SmbDomain, User, text,
 };
 
 use super::{Configurer, FirstId, Secrets};
@@ -132,10 +133,13 @@ impl Configurer<'_> {
         for (name, export) in saved_records::<Export>(saved) {
             if is_rehearsal && export.smb_address == Some(Export::OWN_ADDRESS) {
                 restored.put(name, &Export { smb_address: None, ..export });
-                self.job.warn(format!(
-                    "export {name:?} is not served over SMB, so that nobody takes a rehearsal for the live cluster: see \
-                     `holdfast export update --smb`"
-                ));
+                self.job.warn(
+                    text!(
+                        "export {} is not served over SMB, so that nobody takes a rehearsal for the live cluster",
+                        Span::export(name)
+                    )
+                    .remedy(Remedy::serve_over_smb(name)),
+                );
             }
         }
         restored

@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 use backup::{Configuration, NEXT_UID, NOTIFICATION, SavedPool};
 use namespace::View;
 use serde_json::Value;
+use types::problem::{Problem, Remedy, Span, Text};
 use types::{
     Account, Blocklist, Condition, Constraint, DomainAccount, ErrorKind, ImportLock, Limits, Lin, LocalUser, Operation,
     OperationError, PlacementCheck, PlacementRule, QuotaOperation, Record as _, RecordUpdate, RecordWrite,
     RemovedDirectory, Request, RequestKey, Revision, ScheduleOperation, SessionId, SmbDomain, SnapshotSchedule, User,
+    text,
 };
 
 use super::records::{overwrite, write_records};
@@ -16,8 +18,10 @@ use super::withdrawals::{blocklist, by_name, login_secret};
 use crate::job::Job;
 use crate::{ImportContext, ImportError, Result};
 
-/// Starts the warnings about the end of a test.
-pub const PREFIX: &str = "after the test, ";
+/// Returns a warning about the end of a test. The end of the next test replaces it.
+pub fn warning(what: Text) -> Problem {
+    wire::ErrorCode::AfterTest.problem(text!("after the test, {}", what))
+}
 /// The kinds of records that stay. A test cannot change the domain, and the UIDs that it has used may own files in a snapshot.
 const UNTOUCHED_KINDS: [&str; 3] = [SmbDomain::KIND, DomainAccount::KIND, NEXT_UID];
 
@@ -28,7 +32,7 @@ pub struct Plan {
     operations: Vec<Operation>,
     /// The placement rules to set.
     rules: Vec<(Lin, Rule)>,
-    warnings: Vec<String>,
+    warnings: Vec<Problem>,
 }
 
 #[derive(PartialEq)]
@@ -96,7 +100,7 @@ impl Plan {
     /// Makes the changes, except to the quotas and rules of directories that are missing. Returns warnings.
     ///
     /// Operations that cannot depend on the job's lock are made in `session`, which must be new.
-    pub async fn apply(mut self, context: &ImportContext, job: &Job, session: SessionId) -> Result<Vec<String>> {
+    pub async fn apply(mut self, context: &ImportContext, job: &Job, session: SessionId) -> Result<Vec<Problem>> {
         let guard = RecordUpdate::default().put(&job.step_lock(), &ImportLock, Condition::Present);
         write_records(context, &self.records, guard.clone()).await?;
         if runtime::host::fault_point("slow-rewind") {
@@ -114,7 +118,7 @@ impl Plan {
             match context.host.set_rule(directory, constraint, best_effort).await {
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::InvalidRequest) => {
-                    self.warnings.push(format!("{PREFIX}a placement rule was not restored: {error}"));
+                    self.warnings.push(warning(text!("a placement rule was not restored: {}", Span::detail(error))));
                 }
                 result => result?,
             }
@@ -164,7 +168,7 @@ fn keep_revocations(before: &mut Configuration, now: &Configuration) {
 
 /// Returns a warning for each earlier user whom the test has blocked. A promotion keeps those blocks, because the primary may
 /// have been lost before it could record them.
-fn settle_blocks(before: &mut Configuration, now: &Configuration, is_promoted: bool) -> Vec<String> {
+fn settle_blocks(before: &mut Configuration, now: &Configuration, is_promoted: bool) -> Vec<Problem> {
     let is_user = |kind: &str| [User::KIND, LocalUser::KIND].contains(&kind);
     let knows = |of: &Configuration, name: &str| of.records.iter().any(|own| own.name == name && is_user(&own.kind));
     let mut list = blocklist(before);
@@ -174,8 +178,12 @@ fn settle_blocks(before: &mut Configuration, now: &Configuration, is_promoted: b
         list.own.extend(added.iter().map(|user| user.name.clone()));
         before.put(Blocklist::NAME, &list);
     }
-    let state = if is_promoted { "stays blocked until `holdfast user unblock`" } else { "is no longer blocked here" };
-    added.iter().map(|user| format!("{PREFIX}user {:?} {state}", user.name)).collect()
+    let state = if is_promoted { "stays blocked" } else { "is no longer blocked here" };
+    let unblock = is_promoted.then(Remedy::unblock_users);
+    added
+        .iter()
+        .map(|user| warning(text!("user {} {}", Span::user(&user.name), state)).with_remedies(unblock.clone()))
+        .collect()
 }
 
 fn quotas(of: &Configuration) -> BTreeMap<Account, Limits> {

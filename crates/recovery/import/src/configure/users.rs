@@ -10,6 +10,7 @@ use backup::Configuration;
 use control::secrets::{FormerCluster, SharedSecret};
 use control::{By, StateError};
 use namespace::View;
+use types::problem::{Remedy, Text};
 use types::{Blocklist, ClusterId, Condition, Issuance, RecordUpdate, SignInPolicy, Stored, User};
 
 use super::credentials::UserCredentials;
@@ -83,7 +84,8 @@ impl Configurer<'_> {
         }
         if !secrets.contains_key(&SharedSecret::Server(lost)) {
             self.job.warn(
-                "the backup lacks the certificate authority: give the users new certificates with `holdfast user renew`",
+                Text::from("the backup lacks the certificate authority, so the users need new certificates")
+                    .remedy(Remedy::renew_certificates()),
             );
         }
         // Clients no longer trust a root that a rotation has retired since.

@@ -9,10 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use backup::{Configuration, SHARE_FIGURES, SHARE_LINK};
 use namespace::{StoreError, View};
 use repo::Repository;
+use types::problem::{Problem, Remedy, Span, Text};
 use types::{
     AUTHENTICATED_GID, AccessList, AccessLists, BlockedUser, Blocklist, Credentials, DomainMember, Export, Grant,
-    LocalUser, Network, Record, RepositoryId, SignInPolicy, Timestamp, Trustee, USERS_GID, User, UserRole,
+    LocalUser, Network, Record, RepositoryId, SignInPolicy, Timestamp, Trustee, USERS_GID, User, UserRole, text,
 };
+use wire::ErrorCode;
 
 use super::links::SavedLink;
 use super::records::saved_records;
@@ -24,23 +26,25 @@ use crate::{ImportContext, Result};
 /// The most names in one warning.
 const NAMES_MAX: usize = 100;
 
-const PREFIX: &str = "after the backup, ";
-const BLOCKED: &str = "these users were blocked or deleted, and are blocked until `holdfast user unblock`";
-const REVOKED: &str = "these users were revoked, and need `holdfast user create --role`";
-const DEMOTED: &str = "these users lost groups, exports or time; see `holdfast user show`";
-const PASSWORD: &str = "the passwords of these users changed, so they have none until `holdfast user passwd`";
-const RESTRICTED: &str = "these exports were restricted; see `holdfast export show`";
-const CLOSED: &str = "these exports were deleted or given to other hosts, and are closed until `holdfast export update \
-                      EXPORT --unblock 0.0.0.0/0 --unblock ::/0`";
-const UNLISTED: &str = "the access lists of these directories were narrowed; see `holdfast export show`";
-const JOINED: &str = "these users joined groups, and are not in them here; if the ACL of a file denies such a group, repeat \
-                      `holdfast group add`";
-const CODE: &str = "these sign-ins began to require one-time codes, and do until `holdfast user require-code off`";
-const LINK: &str = "these share links ended, and are left out";
+/// A kind of withdrawal: what a warning says about those whom it affects, and what gives the access back.
+type Withdrawal = (&'static str, Option<fn() -> Remedy>);
+
+const BLOCKED: Withdrawal = ("these users were blocked or deleted, and are blocked", Some(Remedy::unblock_users));
+const REVOKED: Withdrawal = ("these users were revoked", Some(Remedy::recreate_users));
+const DEMOTED: Withdrawal = ("these users lost groups, exports or time", Some(Remedy::show_users));
+const PASSWORD: Withdrawal = ("the passwords of these users changed, so they have none", Some(Remedy::set_password));
+const RESTRICTED: Withdrawal = ("these exports were restricted", Some(Remedy::review_exports));
+const CLOSED: Withdrawal =
+    ("these exports were deleted or given to other hosts, and are closed", Some(Remedy::reopen_exports));
+const UNLISTED: Withdrawal = ("the access lists of these directories were narrowed", Some(Remedy::review_exports));
+const JOINED: Withdrawal = ("these users joined groups, and are not in them here", Some(Remedy::add_to_groups));
+const CODE: Withdrawal =
+    ("these sign-ins began to require one-time codes, and still do", Some(Remedy::drop_code_requirement));
+const LINK: Withdrawal = ("these share links ended, and are left out", None);
 
 /// Applies the withdrawals of the repository's newest configuration to `saved`. Returns warnings that name them.
 #[runtime::boxed]
-pub async fn apply_withdrawals(repository: &Repository, saved: &mut Configuration) -> Result<Vec<String>> {
+pub async fn apply_withdrawals(repository: &Repository, saved: &mut Configuration) -> Result<Vec<Problem>> {
     let (newest, warnings) = newest_configuration(repository).await?;
     Ok([warnings, narrow(saved, &newest)].concat())
 }
@@ -54,10 +58,11 @@ pub fn policies_at(saved: &Configuration, repository: RepositoryId) -> Vec<Strin
 
 /// Reads the repository's newest intact configuration, which may be an interim one. Returns it with warnings about damage.
 #[runtime::boxed]
-pub async fn newest_configuration(repository: &Repository) -> Result<(Configuration, Vec<String>)> {
+pub async fn newest_configuration(repository: &Repository) -> Result<(Configuration, Vec<Problem>)> {
     let newest = latest_configuration(repository).await?;
     let mut damaged = None;
-    let warning = |writer| format!("state/{writer} is damaged: repeat any withdrawal of access since the last backup");
+    let warning =
+        |writer| format!("state/{writer} is damaged: repeat any withdrawal of access since the last backup").into();
     let mut interim = repository.interim_states().await?;
     interim.retain(|writer| writer.sequence > newest.revision.0);
     for writer in interim {
@@ -80,17 +85,20 @@ pub fn highest_lin(saved: &Configuration) -> u64 {
 }
 
 /// Replaces the warnings about earlier withdrawals, which a standby would otherwise collect for ever.
-pub fn report_withdrawals(job: &mut Job, warnings: &[String]) {
-    job.warnings.retain(|warning| !warning.starts_with(PREFIX));
-    job.warn_all(warnings);
+pub fn report_withdrawals(job: &mut Job, warnings: &[Problem]) {
+    job.warnings.retain(|warning| ErrorCode::of(warning) != ErrorCode::Withdrawn);
+    job.warn_all(warnings.iter().cloned());
 }
 
 /// For a new authority, turns NFS off in `saved`, because its clients need neither a certificate nor a password. Warns about that,
 /// and about the access that only the administrator can withdraw.
 pub fn shut_out_intruder(job: &mut Job, saved: &mut Configuration) {
     job.warn(
-        "revoke the old cluster's credentials for each bucket, or an intruder can take the site back and make this cluster \
-         read-only; if this cluster has the same ones, replace them with `holdfast site update SITE --credentials-file FILE`",
+        Text::from(
+            "revoke the old cluster's credentials for each bucket, or an intruder can take the \
+             site back and make this cluster read-only",
+        )
+        .remedy(Remedy::replace_site_credentials()),
     );
     let mut names = Vec::new();
     for (name, export) in by_name::<Export>(saved).into_iter().filter(|(_, export)| export.nfs) {
@@ -98,11 +106,11 @@ pub fn shut_out_intruder(job: &mut Job, saved: &mut Configuration) {
         names.push(name);
     }
     if !names.is_empty() {
-        job.warn(format!(
-            "NFS is off for these exports, which an intruder may have opened; review each with `holdfast export show`, then \
-             run `holdfast export update EXPORT --nfs`, with --insecure if its clients need that: {}",
-            list_names(names)
-        ));
+        let text = text!(
+            "NFS is off for these exports, which an intruder may have opened: {}",
+            Span::value(list_names(names))
+        );
+        job.warn(text.remedy(Remedy::review_exports()).remedy(Remedy::serve_over_nfs()));
     }
 }
 
@@ -113,7 +121,7 @@ fn list_names(mut names: Vec<String>) -> String {
 }
 
 /// Takes from `saved` what `later` no longer grants. Returns warnings that name it.
-pub fn narrow(saved: &mut Configuration, later: &Configuration) -> Vec<String> {
+pub fn narrow(saved: &mut Configuration, later: &Configuration) -> Vec<Problem> {
     let mut narrowing = Narrowing { blocklist: blocklist(saved), saved, later, names: BTreeMap::new() };
     for user in blocklist(later).users {
         narrowing.block(user);
@@ -128,8 +136,10 @@ pub fn narrow(saved: &mut Configuration, later: &Configuration) -> Vec<String> {
     if !narrowing.blocklist.users.is_empty() {
         narrowing.saved.put(Blocklist::NAME, &narrowing.blocklist);
     }
-    let warning =
-        |(what, names): (&str, BTreeSet<String>)| format!("{PREFIX}{what}: {}", list_names(Vec::from_iter(names)));
+    let warning = |(what, (remedy, names)): (&'static str, (Option<Remedy>, BTreeSet<String>))| {
+        let text = text!("after the backup, {}: {}", what, Span::detail(list_names(Vec::from_iter(names))));
+        ErrorCode::Withdrawn.problem(text).with_remedies(remedy)
+    };
     narrowing.names.into_iter().map(warning).collect()
 }
 
@@ -146,16 +156,17 @@ struct Narrowing<'a> {
     saved: &'a mut Configuration,
     later: &'a Configuration,
     blocklist: Blocklist,
-    /// Who or what is affected, by the text of the warning.
-    names: BTreeMap<&'static str, BTreeSet<String>>,
+    /// The remedy, and who or what is affected, by the text of the warning.
+    names: BTreeMap<&'static str, (Option<Remedy>, BTreeSet<String>)>,
 }
 
 impl Narrowing<'_> {
-    fn note(&mut self, what: &'static str, name: &str) {
-        self.names.entry(what).or_default().insert(name.to_owned());
+    fn note(&mut self, (what, remedy): Withdrawal, name: &str) {
+        let (_, names) = self.names.entry(what).or_insert_with(|| (remedy.map(|remedy| remedy()), BTreeSet::new()));
+        names.insert(name.to_owned());
     }
 
-    fn replace<R: Record + PartialEq>(&mut self, what: &'static str, name: &str, old: &R, new: &R) {
+    fn replace<R: Record + PartialEq>(&mut self, what: Withdrawal, name: &str, old: &R, new: &R) {
         if old != new {
             self.saved.put(name, new);
             self.note(what, name);

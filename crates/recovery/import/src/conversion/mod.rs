@@ -201,7 +201,7 @@ struct OldServed {
 impl OldJob {
     fn end(&self) -> Option<End> {
         if let OldStage::Failed(reason) = &self.stage {
-            return Some(End::Failed(Cause { reason: reason.clone(), is_over_quota: self.is_over_quota }));
+            return Some(End::Failed(Cause { reason: reason.clone().into(), is_over_quota: self.is_over_quota }));
         }
         matches!(self.stage, OldStage::Finished).then_some(End::Finished)
     }

@@ -138,7 +138,7 @@ fn restore_of_a_path_keeps_its_snapshot_its_wait_and_its_failure() {
         "is_over_quota": true,
     });
     let failed = convert_changed(COPYING_PATH, &changes).unwrap();
-    assert_eq!(failed.end, Some(End::Failed(Cause { reason: "full".to_owned(), is_over_quota: true })));
+    assert_eq!(failed.end, Some(End::Failed(Cause { reason: "full".to_owned().into(), is_over_quota: true })));
     assert_eq!(failed.scope.path().unwrap().undo(), Some(&Undo { snapshot: SnapshotId(5), name: "undo".to_owned() }));
 }
 

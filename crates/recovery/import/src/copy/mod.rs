@@ -19,9 +19,10 @@ use parking_lot::Mutex;
 use placement::PlacementKey;
 use repo::{Backup, BlockReader, ExtentRecord, ExtentRow, Fallback, InodeRecord, RepoError, RowStream};
 use runtime::Shutdown;
+use types::problem::{Remedy, Span, Text};
 use types::{
     Anchor, AttributeChanges, Change, Content, ErrorKind, FileKind, INLINE_LENGTH_MAX, ImportStep, Lin, NewInode,
-    Operation,
+    Operation, text,
 };
 
 use self::fetch::{Payload, Wanted, read_options};
@@ -111,8 +112,8 @@ impl Copier<'_> {
             }
             let created = match (&item.data, found) {
                 (Data::Outdated, _) => {
-                    let reason = "another version was recovered: restore this one with `holdfast restore --to-cluster`";
-                    Err(PathFailure::Rejected(ErrorKind::Conflict, reason.to_owned()))
+                    let reason = Text::from("another version was recovered").remedy(Remedy::restore_path());
+                    Err(PathFailure::Rejected(ErrorKind::Conflict, reason))
                 }
                 (_, Found::Complete) => Ok(None),
                 (Data::Listed(_), _) => content.map(|content| Some(self.create(item, content, true))),
@@ -261,7 +262,10 @@ impl Copier<'_> {
             };
             let path = self.path(item).await?;
             if let (Some((Item::DESTINATION, _)), PathFailure::Rejected(kind, error)) = (item.links.first(), &failure) {
-                return Err(ImportError::rejected(*kind, format!("cannot create {path}: {error}")));
+                return Err(ImportError::rejected(
+                    *kind,
+                    error.clone().context(text!("cannot create {}", Span::path(&path))),
+                ));
             }
             report.fail(&path, failure);
         }
@@ -318,13 +322,12 @@ pub fn new_inode(record: &InodeRecord, content: Content) -> NewInode {
 fn rejected(error: &types::OperationError) -> PathFailure {
     let reason = match error {
         types::OperationError::IsDirectory { .. } => {
-            "a directory has this name now: move it away or remove it with `holdfast fs rm -r`, and restore again"
-                .to_owned()
+            Text::from("a directory has this name now").remedy(Remedy::remove_directory())
         }
         error if error.kind() == ErrorKind::NotFound => {
-            format!("{error}: if its directory has been deleted, fetch it with `holdfast restore --to-cluster`")
+            text!("{}: its directory may have been deleted", error.explain().text).remedy(Remedy::restore_path())
         }
-        error => error.to_string(),
+        error => error.explain(),
     };
     PathFailure::Rejected(error.kind(), reason)
 }

@@ -3,14 +3,13 @@
 use control::job::shared::{self, SharedJob as _};
 use namespace::{StoreError, View};
 use restore::Estimate;
-use types::problem::{Span, Text};
+use types::problem::{Problem, Remedy, Span, Text};
 use types::{ClusterRole, Timestamp, text};
 use wire::v1::job_progress::Unit;
 use wire::v1::{self, JobState, RestorePhase, restore_job};
-use wire::{AlertCode, JobDetails as _, JobName};
+use wire::{AlertCode, ErrorCode, JobDetails as _, JobName};
 
 use super::{Counts, End, Job, PathRestore, PathStage, Recovery, Report, Scope, Source, Work};
-use crate::prepare::REFETCH_COMMAND;
 use crate::standby::Standby;
 
 /// The failed paths that the problems of a job name.
@@ -85,22 +84,20 @@ pub fn describe(view: &View, listed: &mut v1::Job, now: Timestamp) -> Result<(),
     if listed.state() == JobState::Running {
         let started = listed.start_time.and_then(|time| time.try_into().ok()).unwrap_or(now);
         listed.progress = Some(progress(&job, &details, started, now));
-        listed.problems =
-            (!details.problem.is_empty()).then(|| details.problem.clone()).into_iter().chain(failures).collect();
+        listed.problems = details.problem.clone().into_iter().chain(failures).collect();
     } else if !listed.problems.is_empty() {
         details.incomplete =
             job.scope.is_recovery() && (job.must_finish() || job.is_repetition() || details.failed > 0);
         listed.problems.splice(1..1, failures);
         if let Some(advice) = listed.problems.last_mut() {
-            *advice = format!(
-                "{}; the backups that it needs are kept until it succeeds, or until you run `holdfast job dismiss {name}`",
-                remedy(&job, &details)
-            );
+            let kept = Text::from("the backups that it needs are kept until it succeeds or is dismissed")
+                .remedy(Remedy::dismiss_job(&name));
+            *advice = coded(Problem::join([remedy(&job, &details), kept], "; "));
         }
     }
     if listed.state() == JobState::Cancelled {
         details.set_phase(RestorePhase::Cancelled);
-        details.problem.clear();
+        details.problem = None;
         details.archived_objects.clear();
     }
     listed.details = Some(details.pack());
@@ -108,25 +105,24 @@ pub fn describe(view: &View, listed: &mut v1::Job, now: Timestamp) -> Result<(),
 }
 
 /// Says how to complete a job that has failed in whole or in part.
-fn remedy(job: &Job, details: &v1::RestoreJob) -> String {
-    let incomplete = format!("the recovery is incomplete: see `holdfast job show {}`", JobName::restore(job.id));
+fn remedy(job: &Job, details: &v1::RestoreJob) -> Problem {
+    let incomplete =
+        |what: Text| text!("the recovery is incomplete: {}", what).remedy(Remedy::show_job(JobName::restore(job.id)));
     match job.scope {
         Scope::Path(PathRestore { stage: PathStage::Create, .. }) if job.lin_offset.is_some() => {
-            "run it again from the same backup with --overwrite, after checking with --dry-run what that replaces"
-                .to_owned()
+            Text::from("run it again from the same backup, after checking with a dry run what that replaces")
+                .remedy(Remedy::restore_over_path())
         }
-        Scope::Path(_) => "run it again from the same backup".to_owned(),
-        _ if !details.incomplete => "run it again".to_owned(),
+        Scope::Path(_) => "run it again from the same backup".into(),
+        _ if !details.incomplete => "run it again".into(),
         _ if job.is_finished() && details.failed == job.omissions.len() as u64 => {
-            format!("{incomplete}, fetch the missing files as it says, and then dismiss it")
+            incomplete(Text::from("fetch the missing files as the job says, and then dismiss it"))
         }
         _ if job.is_repeatable() => {
-            format!("{incomplete}, and repeat `holdfast cluster recover` to fetch what has become readable")
+            incomplete(Text::from("fetch what has become readable")).remedy(Remedy::repeat_recovery())
         }
-        _ => format!(
-            "{incomplete}, and fetch what has become readable with `{REFETCH_COMMAND}` (with `--at TIME` instead of \
-             `--backup` if the job says \"as of TIME\")"
-        ),
+        _ => incomplete(Text::from("fetch what has become readable"))
+            .with_remedies([Remedy::restore_path(), Remedy::restore_path_as_of()]),
     }
 }
 
@@ -145,12 +141,19 @@ fn progress(job: &Job, details: &v1::RestoreJob, started: Timestamp, now: Timest
             let since = recovery.recall_started.unwrap_or(started);
             v1::JobProgress::counted("recalling", total - details.tiered_bytes, total, Unit::Bytes, since, now)
         }
-        (RestorePhase::Following, Scope::Standby(standby)) => v1::JobProgress::in_phase(&following(standby, now)),
+        (RestorePhase::Following, Scope::Standby(standby)) => {
+            v1::JobProgress::in_phase(&following(standby, now).to_string())
+        }
         _ => v1::JobProgress::in_phase("finishing"),
     }
 }
 
 /// The result lacks what only [`describe`] knows.
+/// Converts a note, which gets the code of restores unless it has its own.
+fn coded(note: Problem) -> v1::Problem {
+    note.or_code(ErrorCode::Restore).into()
+}
+
 impl From<Job> for v1::RestoreJob {
     fn from(job: Job) -> Self {
         let waiting = job.problem.clone().or_else(|| thaw_advice(&job)).or_else(|| job.standby()?.problem());
@@ -197,15 +200,15 @@ impl From<Job> for v1::RestoreJob {
             url: job.site.url,
             scope: Some(job.scope.request()),
             phase: phase.into(),
-            problem: problem.unwrap_or_default(),
+            problem: problem.map(coded),
             sources: job.sources.into_iter().map(source).collect(),
             restored: Some(counts(report.restored)),
             total: Some(counts(total)),
             failed: report.failed,
             damaged: report.damaged,
             bytes_fetched: report.bytes_fetched,
-            failures: report.failures.iter().map(ToString::to_string).collect(),
-            warnings: job.warnings,
+            failures: report.failures.iter().map(|failure| coded(failure.explain())).collect(),
+            warnings: job.warnings.into_iter().map(coded).collect(),
             bytes_by_node: job.bytes_by_node,
             generation: job.site.generation.0,
             unreadable: report.unreadable,
@@ -219,14 +222,15 @@ impl From<Job> for v1::RestoreJob {
     }
 }
 
-fn thaw_advice(job: &Job) -> Option<String> {
+fn thaw_advice(job: &Job) -> Option<Problem> {
     let what = match job.archived.len() {
         0 => return None,
-        _ if job.download.thaw.is_some() => return Some("files are waiting for archived objects to thaw".to_owned()),
-        Report::ARCHIVED_MAX.. => "everything below objects/".to_owned(),
-        _ => format!("those that `holdfast job wait {}` lists", JobName::restore(job.id)),
+        _ if job.download.thaw.is_some() => return Some("files are waiting for archived objects to thaw".into()),
+        Report::ARCHIVED_MAX.. => "everything below objects/",
+        _ => "those that the job lists while you wait for it",
     };
-    Some(format!("files are waiting for archived objects: repeat the restore with --thaw, or thaw {what}"))
+    let text = text!("files are waiting for archived objects: have the restore thaw them, or thaw {}", what);
+    Some(text.remedy(Remedy::thaw_objects()).remedy(Remedy::wait_for_job(JobName::restore(job.id))))
 }
 
 impl Scope {

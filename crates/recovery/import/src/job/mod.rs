@@ -14,6 +14,7 @@ use repo::Omission;
 pub use restore::{Counts, PathFailure, Report};
 use roles::Role;
 use serde::{Deserialize, Serialize};
+use types::problem::Problem;
 use types::{
     ClusterRole, Condition, Epoch, ErrorKind, ImportLock, Lin, RecordUpdate, SetId, SnapshotId, Timestamp,
     WritePriority,
@@ -62,9 +63,9 @@ pub struct Job {
     /// The results of the earlier stages.
     pub report: Report,
     pub bytes_by_node: BTreeMap<u64, u64>,
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Problem>,
     /// The latest error that a node is retrying.
-    pub problem: Option<String>,
+    pub problem: Option<Problem>,
     /// The objects for which the last pass over the current stage had to leave out files.
     pub archived: BTreeSet<String>,
     /// The recovery points with files that the job does not even try to restore.
@@ -309,21 +310,17 @@ impl Job {
     /// Records as one failure that files of a recovery point are missing, and how to fetch them.
     pub fn omit(&mut self, omission: Omission, reason: &str) {
         let what = format!("backup {} of policy {:?} at {}", omission.backup, omission.policy, omission.site);
-        let advice = format!(
-            "{reason}: fetch each missing path with `holdfast restore --kit KIT {} --path PATH --to-cluster PATH`; for a \
-             directory, --overwrite --dry-run lists what it lacks",
-            omission.selector()
-        );
+        let advice = Problem::opaque(reason).remedy(omission.remedy());
         if self.omissions.insert(omission) {
             self.report.fail(&what, PathFailure::Rejected(ErrorKind::Conflict, advice));
         }
     }
 
-    pub fn warn_all(&mut self, warnings: impl IntoIterator<Item: Into<String>>) {
+    pub fn warn_all(&mut self, warnings: impl IntoIterator<Item: Into<Problem>>) {
         warnings.into_iter().for_each(|warning| self.warn(warning));
     }
 
-    pub fn warn(&mut self, warning: impl Into<String>) {
+    pub fn warn(&mut self, warning: impl Into<Problem>) {
         let warning = warning.into();
         if self.warnings.len() < WARNINGS_MAX && !self.warnings.contains(&warning) {
             self.warnings.push(warning);

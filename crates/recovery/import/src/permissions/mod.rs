@@ -13,7 +13,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cluster::ClusterError;
 use namespace::View;
-use types::{AccessLists, Acl, Attributes, Credentials, Directory, FileKind, Grant, Lin, Permissions, Trustee};
+use types::problem::{Problem, Remedy, Text};
+use types::{AccessLists, Acl, Attributes, Credentials, Directory, FileKind, Grant, Lin, Permissions, Trustee, text};
 
 pub use self::present::Present;
 
@@ -229,10 +230,14 @@ impl Notes {
     }
 
     /// Returns the lines for the job's report.
-    pub fn lines(&self) -> Vec<String> {
-        let rest = (self.count > NAMED_MAX).then(|| format!("likewise for {} more paths", self.count - NAMED_MAX));
-        let advice = "to give that access back, use `holdfast fs acl`, or add --restore-permissions to `holdfast snapshot \
-                      rollback` or `holdfast restore --to-cluster --overwrite`";
-        self.named.iter().cloned().chain(rest).chain(self.has_refusals.then(|| advice.to_owned())).collect()
+    pub fn lines(&self) -> Vec<Problem> {
+        let rest = (self.count > NAMED_MAX).then(|| text!("likewise for {} more paths", self.count - NAMED_MAX).into());
+        let advice = self.has_refusals.then(|| {
+            Text::from("access that was withdrawn is not given back by itself")
+                .remedy(Remedy::change_permissions())
+                .remedy(Remedy::restore_permissions())
+        });
+        let lines = self.named.iter().map(Problem::opaque).chain(rest).chain(advice);
+        lines.map(|line| line.or_code(wire::ErrorCode::Warning)).collect()
     }
 }

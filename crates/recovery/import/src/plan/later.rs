@@ -8,6 +8,7 @@ use backup::sites::DivergentBackups;
 use namespace::View;
 use repo::{Backup, BackupInfo, InodeRecord, Repository};
 use restore::sites::is_before;
+use types::problem::Problem;
 use types::{AccessLists, FileKind, Lin, Name, Timestamp};
 
 use crate::configure::{apply_withdrawals, saved_directory, saved_records};
@@ -140,8 +141,8 @@ impl Later {
         Ok(None)
     }
 
-    pub fn warnings(&self) -> Vec<String> {
-        let damage = |error| format!("files that were restricted after that time may be open again: {error}");
+    pub fn warnings(&self) -> Vec<Problem> {
+        let damage = |error| format!("files that were restricted after that time may be open again: {error}").into();
         self.damage.iter().map(damage).chain(self.notes.lines()).collect()
     }
 }

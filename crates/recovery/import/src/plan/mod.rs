@@ -22,6 +22,7 @@ use repo::Repository;
 use repo::sort::SpillDir;
 use runtime::{File, FileError, blocking, blocking_future};
 use types::ErrorKind;
+use types::problem::Problem;
 
 use self::coverage::Coverage;
 use self::existing::Existing;
@@ -49,7 +50,7 @@ pub struct Plan {
     /// The estimated size of one replica of its blocks.
     pub stored_bytes: u64,
     /// Whose access widens, or is not given back.
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Problem>,
     /// The LINs that it leaves unused for files that it keeps.
     pub skipped_lins: u64,
     file: File,

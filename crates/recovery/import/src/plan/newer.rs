@@ -10,6 +10,7 @@ use std::ops::Range;
 use control::optional;
 use namespace::View;
 use serde::{Deserialize, Serialize};
+use types::problem::{Remedy, Text};
 use types::{ErrorKind, FileKind, Lin, Name, Timestamp};
 
 use super::coverage::{Candidate, Coverage};
@@ -81,8 +82,8 @@ impl Newer {
     }
 
     pub fn spare_lin(&mut self) -> Result<Lin> {
-        let message = "too many inodes differ between the policies: recover to an earlier time with --at";
-        self.spare_lins.next().map(Lin).ok_or_else(|| ImportError::rejected(ErrorKind::Unsupported, message))
+        let message = || Text::from("too many inodes differ between the policies").remedy(Remedy::recover_earlier());
+        self.spare_lins.next().map(Lin).ok_or_else(|| ImportError::rejected(ErrorKind::Unsupported, message()))
     }
 
     /// Returns the change time of a file that an earlier attempt has restored.

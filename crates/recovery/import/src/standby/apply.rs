@@ -17,9 +17,10 @@ use repo::sort::{Sortable, Sorted, SortedReader, SpillDir};
 use repo::{Backup, BlockReader, InodeRecord, WriterKeys};
 use restore::Keyed;
 use runtime::FileError;
+use types::problem::{Problem, Remedy, Span};
 use types::{
     Anchor, Attributes, CloneRange, Content, ErrorKind, Extent, FileKind, INLINE_LENGTH_MAX, ImportStep, Lin, Name,
-    NewExtent, OperationError, SnapshotId, StandbyStep, Tail,
+    NewExtent, OperationError, SnapshotId, StandbyStep, Tail, text,
 };
 
 use super::clones::{BlockIndex, Position, has_block, is_shareable};
@@ -380,10 +381,13 @@ fn update(view: &View, local: &namespace::File, record: &InodeRecord) -> Result<
     let lin = local.attributes.lin;
     let has_other_target = matches!(&local.content, StoredContent::Target(target) if *target != record.target);
     if local.attributes.kind != record.kind || has_other_target {
-        let message = format!(
-            "the primary has gone back in time, and has given inode {lin} to another file: run `holdfast cluster follow` on a \
-             new cluster; `holdfast cluster promote --no-adopt` makes this one writable with its files and history"
-        );
+        let message = text!(
+            "the primary has gone back in time, and has given inode {} to another file: follow \
+             it with a new cluster; this one keeps its files and history",
+            Span::value(lin)
+        )
+        .remedy(Remedy::show_status())
+        .remedy(Remedy::promote_without_sites());
         return Err(ImportError::conflict(message));
     }
     let mut steps = Vec::new();
@@ -480,11 +484,12 @@ fn inconsistent(lin: Lin, what: &str) -> ImportError {
 }
 
 fn unreadable(lin: Lin, failure: &PathFailure) -> ImportError {
+    let context = text!("cannot read the data of inode {}", Span::value(lin));
     let (kind, reason) = match failure {
         PathFailure::Damaged(reason) => (ErrorKind::Corrupt, reason.as_str()),
         PathFailure::Unreadable => (ErrorKind::Corrupt, "the backup lacks it"),
         PathFailure::Archived => (ErrorKind::Unavailable, "its object is archived, and must be thawed"),
-        PathFailure::Rejected(kind, reason) => (*kind, reason.as_str()),
+        PathFailure::Rejected(kind, reason) => return ImportError::rejected(*kind, reason.clone().context(context)),
     };
-    ImportError::rejected(kind, format!("cannot read the data of inode {lin}: {reason}"))
+    ImportError::rejected(kind, Problem::opaque(reason).context(context))
 }

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use types::{ErrorKind, FloatingAddress, PoolId, Principal, rounded_bytes};
+use types::problem::{Problem, Remedy, Span};
+use types::{ErrorKind, FloatingAddress, PoolId, Principal, rounded_bytes, text};
 use wire::v1::promotion_check::Outcome;
 use wire::v1::{self, PromotionCheck};
 
@@ -16,9 +17,10 @@ const FREE_DIVISOR: u64 = 10;
 const PROBE_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Returns a check that has the outcome `bad` if `result` is an error.
-fn check(name: &str, bad: Outcome, result: Result<String, String>) -> PromotionCheck {
+fn check(name: &str, bad: Outcome, result: Result<String, Problem>) -> PromotionCheck {
     let outcome = if result.is_ok() { Outcome::Ok } else { bad };
-    PromotionCheck { name: name.to_owned(), outcome: outcome.into(), detail: result.unwrap_or_else(|problem| problem) }
+    let detail = result.map_or_else(|problem| problem.or_code(wire::ErrorCode::Restore), Problem::opaque);
+    PromotionCheck { name: name.to_owned(), outcome: outcome.into(), detail: Some(detail.into()) }
 }
 
 impl ImportContext {
@@ -37,7 +39,7 @@ impl ImportContext {
         let Some(job) = self.standby_job().await? else { return promoted.await };
         job.clone().apply(&event(&request, [0; 32]))?;
         let (promoted, sites) = futures::future::join(promoted, Box::pin(self.check_sites(&job, &request))).await;
-        let files = promoted.as_ref().map(|_| "the standby can reach it".to_owned()).map_err(ToString::to_string);
+        let files = promoted.as_ref().map(|_| "the standby can reach it".to_owned()).map_err(ImportError::explain);
         let mut checks = vec![check("recovery point", Outcome::Failed, files)];
         checks.extend(sites?);
         checks.extend([self.check_addresses(&alerts).await?, self.check_space().await?]);
@@ -56,17 +58,17 @@ impl ImportContext {
             let result = match written {
                 Ok(Ok(())) => Ok(format!("they can write to {url}")),
                 Ok(Err(ImportError::Open(error))) if error.kind() == ErrorKind::Denied => {
-                    Err(format!("{error}: give credentials that may write with --credentials-file"))
+                    Err(error.explain().remedy(Remedy::give_write_credentials()))
                 }
-                Ok(Err(error)) => Err(error.to_string()),
-                Err(_) => Err(format!("{url} does not answer")),
+                Ok(Err(error)) => Err(error.explain()),
+                Err(_) => Err(text!("{} does not answer", Span::address(url)).into()),
             };
             checks.push(check("credentials", Outcome::Failed, result));
         }
         let others = Box::pin(sites::fence_others(self, job, &request.other_sites, true)).await?;
         checks.extend(others.is_empty().then(|| check("other sites", Outcome::Ok, Ok("none is known".to_owned()))));
         for sites::SiteFence { name, problem } in others {
-            let problem = problem.map(|problem| format!("the primary would not be fenced there: {problem}"));
+            let problem = problem.map(|problem| format!("the primary would not be fenced there: {problem}").into());
             let result = problem.map_or_else(|| Ok("its kit and credentials work".to_owned()), Err);
             checks.push(check(&format!("site {name}"), Outcome::Warning, result));
         }
@@ -93,7 +95,7 @@ impl ImportContext {
                 Ok("this cluster has no floating address: point the clients at its nodes".to_owned())
             }
             [] => Ok(format!("point the clients at {names}")),
-            _ => Err(Vec::from_iter(alerts.iter().map(|alert| alert.summary.as_str())).join(" ")),
+            _ => Err(Vec::from_iter(alerts.iter().map(|alert| alert.summary.as_str())).join(" ").into()),
         };
         Ok(check("addresses", Outcome::Warning, result))
     }
@@ -113,7 +115,7 @@ impl ImportContext {
         }
         let found = found.join("; ");
         let result =
-            if is_enough { Ok(found) } else { Err(format!("{found}: add nodes or disks, or delete snapshots")) };
+            if is_enough { Ok(found) } else { Err(format!("{found}: add nodes or disks, or delete snapshots").into()) };
         Ok(check("space", Outcome::Warning, result))
     }
 }

@@ -292,7 +292,7 @@ impl Follower<'_> {
             let Report { restored, bytes_fetched, .. } = job.report;
             job.report = Report { restored, bytes_fetched: bytes_fetched + applied.bytes_fetched, ..Report::default() };
             job.sources = vec![source.clone()];
-            job.warn_all(&warnings);
+            job.warn_all(warnings.clone());
         })
         .await
     }
@@ -447,8 +447,7 @@ impl Follower<'_> {
         if let Some(head) = self.standby.head.point().filter(may_publish) {
             Box::pin(self.publish(head, |_, _| {})).await?;
         }
-        let obstacle = partial
-            .map(|what| format!("{what} lacks data that the primary cannot read: see `holdfast fs damaged` there"));
+        let obstacle = partial.map(|what| format!("{what} lacks data that the primary cannot read"));
         let policy = &self.standby.policy;
         let abandoned = || {
             format!(

@@ -122,8 +122,7 @@ pub fn describe(files: &LaggingFiles) -> Option<String> {
     let paths = Vec::from_iter(files.values().flatten().cloned()).join(", ");
     (!files.is_empty()).then(|| {
         format!(
-            "only the files that the primary cannot read ({}) keep their earlier versions, or are missing: {paths}; see \
-             `holdfast fs damaged` there",
+            "only the files that the primary cannot read ({}) keep their earlier versions, or are missing: {paths}",
             files.len()
         )
     })

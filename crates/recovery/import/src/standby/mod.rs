@@ -29,12 +29,12 @@ use repo::sort::SpillDir;
 use repo::{BackupInfo, Interval, JournalCursor, JournalId, Repository};
 use roles::Role;
 use serde::{Deserialize, Serialize};
-use types::{Epoch, ErrorKind, SetId, SnapshotId, Timestamp};
+use types::problem::{Problem, Remedy, Span};
+use types::{Epoch, ErrorKind, SetId, SnapshotId, Timestamp, text};
 
 pub use self::lagging::LaggingFiles;
 pub use self::requests::{admit, step_down};
 pub use self::unsent::unsent_settings;
-use crate::configure::rewind;
 use crate::job::{AfterTest, Handover, Job, StandbyStage, Work, running};
 use crate::{ImportError, Restorer, Result};
 
@@ -92,9 +92,9 @@ pub async fn revert(Restorer { context, scratch }: &Restorer, id: u64) -> Result
         current.is_settled = test_start.is_none();
         if test_start.is_some() {
             current.caught_up = None;
-            latest.warnings.retain(|warning| !warning.starts_with(rewind::PREFIX));
+            latest.warnings.retain(|warning| wire::ErrorCode::of(warning) != wire::ErrorCode::AfterTest);
         }
-        latest.warn_all(&warnings);
+        latest.warn_all(warnings.clone());
         latest.advance_with(test_start.map_or(Handover::Nothing, Handover::TestStart));
     };
     context.update(id, finish).await.map(drop)
@@ -256,12 +256,17 @@ impl Standby {
     }
 
     /// Returns why the standby cannot reach the newest recovery point.
-    pub fn problem(&self) -> Option<String> {
-        let Some(Damage { reason, .. }) = &self.damage else { return self.obstacle.clone() };
-        Some(format!(
-            "{reason}: the standby continues with the primary's next backup, or tries again if you repeat \
-             `holdfast cluster follow --kit FILE`"
-        ))
+    pub fn problem(&self) -> Option<Problem> {
+        let Some(Damage { reason, .. }) = &self.damage else {
+            let damaged = (!self.lagging.is_empty()).then(Remedy::list_primary_damage);
+            return self.obstacle.as_ref().map(|obstacle| Problem::opaque(obstacle).with_remedies(damaged));
+        };
+        let text = text!(
+            "{}: the standby continues with the primary's next backup, or tries again if you \
+             have it follow again",
+            Span::detail(reason)
+        );
+        Some(text.remedy(Remedy::follow_with_kit()))
     }
 
     /// Returns the newest backup of the policy.

@@ -6,13 +6,14 @@ use backup::Configuration;
 use control::StateError;
 use namespace::{SessionState, View};
 use roles::Role;
+use types::problem::{Problem, Span, Text};
 use types::{
     Change, ClusterRole, Condition, EndedTest, ErrorKind, ImportLock, ImportStep, Operation, Principal, RecordUpdate,
-    Revision, SnapshotState, StandbyStep,
+    Revision, SnapshotState, StandbyStep, text,
 };
 use wire::JobName;
 
-use crate::configure::rewind::PREFIX;
+use crate::configure::rewind::warning;
 use crate::configure::{FirstId, kept, rewind};
 use crate::context::import;
 use crate::job::Job;
@@ -41,7 +42,7 @@ pub async fn end(
     job: &Job,
     since: Revision,
     revert: impl Future<Output = Result<()>>,
-) -> Result<Vec<String>> {
+) -> Result<Vec<Problem>> {
     tracing::info!(job = job.id, "discarding the changes of the test");
     // The test's accounts and exports go at once. Quotas and placement rules must wait for their directories.
     let mut warnings = Box::pin(restore_settings(context, job, since)).await?;
@@ -63,12 +64,12 @@ async fn read<T: Send + 'static>(
     runtime::blocking(move || read(&view)).await
 }
 
-async fn restore_settings(context: &ImportContext, job: &Job, since: Revision) -> Result<Vec<String>> {
+async fn restore_settings(context: &ImportContext, job: &Job, since: Revision) -> Result<Vec<Problem>> {
     if runtime::host::fault_point("planted-kept-test-settings") {
         return Ok(Vec::new());
     }
     let Some(before) = kept::load(context, kept::BEFORE_TEST).await? else {
-        return Ok(vec![format!("{PREFIX}its settings remain, because the copy of the earlier ones is damaged")]);
+        return Ok(vec![warning(Text::from("its settings remain, because the copy of the earlier ones is damaged"))]);
     };
     let is_promoted = job.role().is_some_and(|role| role.settled() != Role::Following);
     // An earlier attempt that has made a plan has opened its session before, so closing those fences it.
@@ -118,7 +119,7 @@ fn last_end(view: &View) -> Result<Revision> {
 }
 
 /// Deletes the test's snapshots, and takes the one in which a promotion keeps its files. Returns warnings.
-async fn replace_snapshots(context: &ImportContext, job: &Job, since: Revision) -> Result<Vec<String>> {
+async fn replace_snapshots(context: &ImportContext, job: &Job, since: Revision) -> Result<Vec<Problem>> {
     let kept = job.standby().and_then(|standby| standby.test_snapshot.clone());
     let mut snapshots = read(context, job, |view| Ok(view.snapshots()?)).await?;
     snapshots
@@ -126,7 +127,9 @@ async fn replace_snapshots(context: &ImportContext, job: &Job, since: Revision) 
     let mut warnings = Vec::new();
     for snapshot in snapshots {
         match context.state.propose(Operation::Change(Change::DeleteSnapshot { snapshot: snapshot.id })).await {
-            Err(StateError::Rejected(error)) => warnings.push(format!("{PREFIX}a snapshot remains: {error}")),
+            Err(StateError::Rejected(error)) => {
+                warnings.push(warning(text!("a snapshot remains: {}", Span::detail(error))))
+            }
             result => drop(result?),
         }
     }

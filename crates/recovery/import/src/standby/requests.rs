@@ -8,9 +8,10 @@ use control::secrets::SharedSecret;
 use namespace::{Failure, StoreError, View};
 use repo::{RepoError, Repository};
 use roles::{Event, Promotion, Refusal, Role, Takeover};
+use types::problem::{Problem, Remedy, Span, Text};
 use types::{
     Action, ClusterRole, Condition, ErrorKind, Generation, ImportLock, Operation, Principal, RecordUpdate,
-    Registration, Site, Stored, Timestamp, path_components,
+    Registration, Site, Stored, Timestamp, path_components, text,
 };
 use wire::JobName;
 use wire::v1::{PromoteRequest, PromoteResponse};
@@ -45,7 +46,11 @@ pub async fn admit(
         [only] if policy.is_empty() => only.clone(),
         _ if policies.iter().any(|name| name == policy) => policy.to_owned(),
         _ => {
-            let message = format!("a standby follows one policy: choose among {} with --policy", policies.join(", "));
+            let message = text!(
+                "a standby follows one policy: choose among {}",
+                Text::join(policies.iter().map(Span::policy), ", ")
+            )
+            .remedy(Remedy::choose_policy());
             return Err(ImportError::rejected(ErrorKind::InvalidRequest, message));
         }
     };
@@ -71,14 +76,13 @@ pub async fn admit(
     if standby.was_primary() {
         let consequence = "a former primary stops accepting its certificates and console passwords when it follows";
         if matches!(principal, Principal::Admin(_)) {
-            let message = format!("{consequence}, including yours: run the command on a node with --socket");
+            let message = text!("{}, including yours", consequence).remedy(Remedy::use_node_socket());
             return Err(ImportError::conflict(message));
         }
-        wire::warning::add(&format!(
-            "{consequence}: to reach it without --socket, run `holdfast user renew NAME --output NEW_DIR` with --socket"
-        ));
+        let text = text!("{}: to reach it from elsewhere, issue new certificates on a node", consequence);
+        wire::warning::add(text.remedy(Remedy::renew_certificates()));
         let nodes = Vec::from_iter(context.state.read(|view| view.nodes()).await?.into_iter().map(|node| node.name));
-        wire::warning::add(&format!(
+        wire::warning::add(format!(
             "these nodes get the repository's private key; if an intruder has added one, erase this cluster, and move the \
              policies to a new site: {}",
             nodes.join(", ")
@@ -97,10 +101,12 @@ fn check_former_primary(
 ) -> Result<()> {
     let name = &site.name;
     if owner <= site.generation {
-        return Err(ImportError::conflict(format!(
-            "this cluster is the primary of site {name:?}: run `holdfast cluster promote` on the standby first, and \
-             `holdfast site adopt {name} --kit FILE` there if that has not adopted the site"
-        )));
+        let text = text!(
+            "this cluster is the primary of site {}: promote the standby first, and adopt the \
+             site there if it has not",
+            Span::site(name)
+        );
+        return Err(ImportError::conflict(text.remedy(Remedy::promote_other_cluster())));
     }
     // Only a promotion skips LINs.
     if promotion <= Some(site.generation) {
@@ -117,10 +123,12 @@ fn check_former_primary(
     // The new primary may adopt any of the sites, and its prunes do not spare this cluster's blocks.
     let tiered = view.tiered_usage()?;
     if let Some(Site { name, .. }) = view.sites()?.iter().find(|site| tiered.contains_key(&site.id)) {
-        return Err(ImportError::conflict(format!(
-            "this cluster has files that are tiered to site {name:?}, where they may expire: bring them back with \
-             `holdfast fs recall /`, or use a new cluster"
-        )));
+        let text = text!(
+            "this cluster has files that are tiered to site {}, where they may expire: bring \
+             them back, or use a new cluster",
+            Span::site(name)
+        );
+        return Err(ImportError::conflict(text.remedy(Remedy::recall_files())));
     }
     Ok(())
 }
@@ -217,7 +225,7 @@ impl ImportContext {
             newest => newest?,
         };
         for policy in standby.policies.iter().filter(|policy| **policy != standby.policy) {
-            wire::warning::add(&format!(
+            wire::warning::add(format!(
                 "the standby lacks the files of policy {policy:?}: restore them after the promotion"
             ));
         }
@@ -254,7 +262,7 @@ impl ImportContext {
     /// The cluster is not a standby, or is being promoted.
     pub async fn end_test(&self, principal: Principal) -> Result<JobName> {
         let advice =
-            "this cluster is not a standby, so it has no test to end: to follow a repository, give its kit with --kit";
+            Text::from("this cluster is not a standby, so it has no test to end").remedy(Remedy::follow_with_kit());
         let job = self.standby_job().await?.ok_or_else(|| ImportError::conflict(advice))?;
         let by = By::user(principal, Action::FollowRepository, job.site.url);
         self.update_by(by, job.id, |job| job.apply(&Event::Follow)).await?.1?;
@@ -295,8 +303,11 @@ impl ImportContext {
                 if matches!(error, RepoError::TwoOwners { .. } | RepoError::Fenced { .. }) {
                     return ImportError::PromotionLost;
                 }
-                let advice = if error.kind() == ErrorKind::Denied { "; give credentials that may write" } else { "" };
-                ImportError::rejected(error.kind(), format!("cannot take over the repository: {error}{advice}"))
+                let advice = (error.kind() == ErrorKind::Denied).then(Remedy::give_write_credentials);
+                ImportError::rejected(
+                    error.kind(),
+                    error.explain().context("cannot take over the repository").with_remedies(advice),
+                )
             })?;
         }
         self.host.distribute(SharedSecret::Grant(job.id), grant.encode()).await?;
@@ -379,11 +390,16 @@ impl ImportContext {
             let update = match (next, &record) {
                 (None, _) => RecordUpdate::default(),
                 (Some(next), Some(_)) => next.assume(Condition::Present, Condition::as_read(record.as_ref())),
-                _ if locks > 0 => return Err(ImportError::conflict("a restore is running: see `holdfast job list`")),
+                _ if locks > 0 => {
+                    return Err(ImportError::conflict(Text::from("a restore is running").remedy(Remedy::show_jobs())));
+                }
                 _ if policies == 0 => {
                     return Err(ImportError::conflict(
-                        "the cluster has no backup policy, or only paused ones, so no standby would get its last \
-                         changes: see `holdfast policy list`",
+                        Text::from(
+                            "the cluster has no backup policy, or only paused ones, so no standby would get its \
+             last changes",
+                        )
+                        .remedy(Remedy::list_policies()),
                     ));
                 }
                 (Some(next), None) => {
@@ -418,10 +434,12 @@ fn check_new_authority(job: Option<&Job>, request: &PromoteRequest) -> Result<()
     if !request.new_authority || job.is_some_and(|job| !is_configuring(job) || job.scope.has_new_authority()) {
         return Ok(());
     }
-    Err(ImportError::conflict(
-        "--new-authority applies only to a standby that has not begun to restore the primary's users: promote without it, \
-         and then reject certificates with `holdfast user revoke` and `holdfast cluster rotate-ca`",
-    ))
+    let text = text!(
+        "{} applies only to a standby that has not begun to restore the primary's users: \
+             promote without it, and then reject the certificates",
+        Span::setting("new-authority")
+    );
+    Err(ImportError::conflict(text.remedy(Remedy::revoke_certificates()).remedy(Remedy::rotate_authority())))
 }
 
 /// Adds the way out that needs no site to the error of a promotion. It must not trust a primary that the request distrusts.
@@ -430,24 +448,21 @@ fn advise_no_adopt(error: ImportError, new_authority: bool) -> ImportError {
     if matches!(error, ImportError::PromotionLost) {
         return error;
     }
-    let mut failure = error.into_failure();
-    let options = if new_authority { "--no-adopt --new-authority" } else { "--no-adopt" };
-    failure
-        .message
-        .push(format!("; `holdfast cluster promote {options}` makes the cluster writable without its sites"));
-    ImportError::Start(failure)
+    let detach = if new_authority { Remedy::promote_apart() } else { Remedy::promote_without_sites() };
+    ImportError::Start(error.into_failure().with_remedies([Remedy::check_promotion(), detach]))
 }
 
 /// Returns the time of the repository's newest recovery point, and fails if the standby is known to be unable to reach it.
 /// `failure` is the error of its last attempt, if that failed.
-async fn newest_point(standby: &Standby, failure: Option<String>, repository: &Repository) -> Result<Timestamp> {
-    let refuse = |problem: String| {
-        ImportError::conflict(format!(
-            "the standby cannot reach the newest recovery point: {problem}; fix that, or pass --force to give up the later changes"
-        ))
+async fn newest_point(standby: &Standby, failure: Option<Problem>, repository: &Repository) -> Result<Timestamp> {
+    let refuse = |problem: Problem| {
+        let problem = problem.context("the standby cannot reach the newest recovery point");
+        ImportError::conflict(problem.with_remedies([Remedy::check_promotion(), Remedy::promote_anyway()]))
     };
     let damage = standby.damage.as_ref().map(|damage| damage.reason.clone());
-    if let Some(problem) = damage.or(standby.obstacle.clone()).or(failure.filter(|_| !standby.is_settled)) {
+    if let Some(problem) =
+        damage.or(standby.obstacle.clone()).map(Problem::opaque).or(failure.filter(|_| !standby.is_settled))
+    {
         return Err(refuse(problem));
     }
     let backup = standby.newest_backup(repository)?;
@@ -464,7 +479,7 @@ async fn newest_point(standby: &Standby, failure: Option<String>, repository: &R
     };
     let Some(last) = last else { return Ok(cursor.time()) };
     match journals.read_after(&cursor, last).await {
-        Err(error @ RepoError::JournalGap { .. }) => Err(refuse(error.to_string())),
+        Err(error @ RepoError::JournalGap { .. }) => Err(refuse(error.to_string().into())),
         read => Ok(read?.1.time()),
     }
 }

@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use repo::RepoError;
+use types::problem::{Remedy, Span};
+use types::text;
 use wire::v1;
 
 use crate::configure::kept;
@@ -35,16 +37,21 @@ pub async fn fence_others(
     let fence_one = |types::Site { name, repository, .. }| async move {
         let access = grants.iter().find(|access| access.repository == repository).cloned();
         let problem = match access {
-            None => Some("no --kit was given for it".to_owned()),
+            None => Some("no kit was given for it".to_owned()),
             Some(access) => match context.clock.timeout(TIMEOUT, Box::pin(fence(context, access, dry_run))).await {
                 Ok(result) => result.err().map(|error| error.to_string()),
                 Err(timeout) => Some(timeout.to_string()),
             },
         };
         if let Some(problem) = problem.as_ref().filter(|_| !dry_run) {
-            wire::warning::add(&format!(
-                "the old primary is not fenced at site {name} until you run `holdfast site adopt {name} --kit FILE`: {problem}"
-            ));
+            wire::warning::add(
+                text!(
+                    "the old primary is not fenced at site {} until this cluster adopts it: {}",
+                    Span::site(&name),
+                    Span::detail(problem)
+                )
+                .remedy(Remedy::adopt_own_site(&name)),
+            );
         }
         SiteFence { name, problem }
     };

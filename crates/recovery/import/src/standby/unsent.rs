@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use backup::{Configuration, SHARE_LINK};
 use repo::{JournalCursor, Repository};
 use serde_json::{Map, Value, json};
-use types::{AccountHistory, ClusterRole, Record as _};
+use types::problem::{Problem, Remedy};
+use types::{AccountHistory, ClusterRole, Record as _, text};
 
 use crate::job::Source;
 use crate::prepare::{latest_configuration, read_configuration};
@@ -32,7 +33,7 @@ type Settings = BTreeMap<String, Setting>;
 
 /// Returns a warning for each policy, schedule, quota, export, account or share link that this cluster has changed since its last
 /// backup, and that differs from the newest backup. There are none unless the repository is one of its sites.
-pub async fn unsent_settings(context: &ImportContext, repository: &Repository) -> Result<Vec<String>> {
+pub async fn unsent_settings(context: &ImportContext, repository: &Repository) -> Result<Vec<Problem>> {
     let id = repository.id();
     let own = context.state.read(|view| Configuration::current(&view)).await?;
     let Some(site) = own.sites.iter().find(|site| site.repository == id) else { return Ok(Vec::new()) };
@@ -72,7 +73,7 @@ fn settings(configuration: &Configuration) -> Settings {
 
 /// Describes the settings in which `own` differs both from `sent` and from `newest`. Without `sent`, the changes of the two
 /// clusters cannot be told apart.
-fn describe(own: &Settings, sent: Option<&Settings>, newest: &Settings) -> Vec<String> {
+fn describe(own: &Settings, sent: Option<&Settings>, newest: &Settings) -> Vec<Problem> {
     let differs = |key: &String, other: &Settings| {
         own.get(key).map(|setting| &setting.fields) != other.get(key).map(|setting| &setting.fields)
     };
@@ -84,11 +85,11 @@ fn describe(own: &Settings, sent: Option<&Settings>, newest: &Settings) -> Vec<S
         (None, other) => Some(format!("{} was deleted", other?.label)),
     });
     let what = if sent.is_some() { "a change that was never backed up" } else { "a difference from the last backup" };
-    let warn = |change| format!("following undoes {what}: {change}");
+    let warn = |change| Problem::opaque(format!("following undoes {what}: {change}"));
     let mut warnings: Vec<_> = changes.by_ref().take(REPORTED_MAX).map(warn).collect();
     let rest = changes.count();
     if rest > 0 {
-        warnings.push(format!("following undoes {rest} more changes: see `holdfast audit`"));
+        warnings.push(text!("following undoes {} more changes", rest).remedy(Remedy::read_audit_log()));
     }
     warnings
 }
@@ -125,6 +126,9 @@ mod tests {
     fn report_is_bounded_and_has_no_secrets() {
         let warnings = describe(&limits(0..REPORTED_MAX + 3, 7, true), None, &Settings::new());
         assert_eq!(warnings.len(), REPORTED_MAX + 1);
-        assert!(warnings[0].ends_with("0 was created") && warnings[REPORTED_MAX].contains("3 more changes"));
+        assert!(
+            warnings[0].to_string().ends_with("0 was created")
+                && warnings[REPORTED_MAX].to_string().contains("3 more changes")
+        );
     }
 }

@@ -77,13 +77,13 @@ impl ImportContext {
         let repository = Box::pin(Repository::with_keys(&site, record.repository, keys).list()).await?;
         let later = match successor(&known, &repository).await {
             Err(error) if error.is_damage() => {
-                wire::warning::add(&format!("repeat the old primary's last withdrawals of access: {error}"));
+                wire::warning::add(format!("repeat the old primary's last withdrawals of access: {error}"));
                 None
             }
             later => later?.filter(|later| later.cluster == known.cluster),
         };
         let Some(later) = later else { return Ok(()) };
-        merge_withdrawals(self, known, &later).await?.iter().for_each(|warning| wire::warning::add(warning));
+        merge_withdrawals(self, known, &later).await?.into_iter().for_each(wire::warning::add);
         Ok(())
     }
 

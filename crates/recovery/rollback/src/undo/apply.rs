@@ -224,7 +224,7 @@ impl<'a> Applier<'a> {
         Box::pin(restore.add(entries)).await.map_err(job_error)?;
         let restored = restore.restored();
         self.failed.count += restored.failed;
-        restored.failures.iter().for_each(|line| self.failed.list(line.clone()));
+        restored.failures.iter().for_each(|line| self.failed.list(line.into()));
         if self.pinned.len() > PINNED_MAX {
             self.pinned.remove(&snapshot);
             self.session.unpin_snapshot(snapshot).await.map_err(job_error)?;

@@ -31,7 +31,8 @@ use control::optional;
 use import::Provenance;
 use namespace::View;
 use serde::{Deserialize, Serialize};
-use types::{ActorFilter, FileEvent, Lin, Protocol, Revision, SnapshotId};
+use types::problem::{Problem, Span};
+use types::{ActorFilter, FileEvent, Lin, Protocol, Revision, SnapshotId, text};
 use wire::v1::RollbackJob;
 use wire::{Failure, Relay, Requester};
 
@@ -85,7 +86,7 @@ impl Selection {
 #[derive(Default)]
 struct Listing {
     count: u64,
-    lines: Vec<String>,
+    lines: Vec<Problem>,
     /// The total size of `lines` in bytes.
     length: usize,
 }
@@ -93,14 +94,22 @@ struct Listing {
 impl Listing {
     fn add(&mut self, path: impl Display, reason: impl Display) {
         self.count += 1;
-        self.list(format!("{path}: {reason}"));
+        self.list(wire::ErrorCode::Restore.problem(text!("{}: {}", Span::path(path), Span::detail(reason))));
     }
 
-    fn list(&mut self, line: String) {
+    fn list(&mut self, line: Problem) {
         if self.lines.len() < LISTED_MAX && self.length < LISTED_LENGTH_MAX {
-            self.length += line.len();
+            self.length += line.to_string().len();
             self.lines.push(line);
         }
+    }
+
+    fn sentences(&self) -> Vec<String> {
+        self.lines.iter().map(ToString::to_string).collect()
+    }
+
+    fn messages(&self) -> Vec<wire::v1::Problem> {
+        self.lines.iter().map(Into::into).collect()
     }
 }
 
@@ -176,8 +185,8 @@ impl Undo<'_> {
         let report = report.unwrap_or_else(|| self.report(&plan, undo_snapshot));
         progress.begin("undoing");
         let Applier { left, failed, attached, .. } = Box::pin(Applier::run(self, plan)).await?;
-        let report = RollbackJob { left: left.count, left_paths: left.lines, ..report };
-        Ok(RollbackJob { failed: failed.count, failures: failed.lines, reattached: attached, ..report })
+        let report = RollbackJob { left: left.count, left_paths: left.sentences(), ..report };
+        Ok(RollbackJob { failed: failed.count, failures: failed.messages(), reattached: attached, ..report })
     }
 
     /// Plans the undo of the live files or, with `is_from_start`, of the files as they were in the undo snapshot.
@@ -199,10 +208,10 @@ impl Undo<'_> {
             changes: Some(plan.differences.clone().describe(&restore.path, *dry_run, undo_snapshot.to_owned())),
             changed_by: self.changed_by.description.clone(),
             left: plan.left.count,
-            left_paths: plan.left.lines.clone(),
+            left_paths: plan.left.sentences(),
             failed: plan.failed.count,
-            failures: plan.failed.lines.clone(),
-            permission_notes: plan.notes.lines(),
+            failures: plan.failed.messages(),
+            permission_notes: plan.notes.lines().into_iter().map(Into::into).collect(),
             common_path: plan.common_path.clone().into(),
             ..RollbackJob::default()
         }

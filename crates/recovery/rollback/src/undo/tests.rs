@@ -164,7 +164,7 @@ impl Fixture {
         for step in steps.iter().take(limit) {
             assert!(self.step(step), "{step:?}");
         }
-        (steps.len(), plan.left.lines.iter().map(|line| line.split(':').next().unwrap().to_owned()).collect())
+        (steps.len(), plan.left.sentences().iter().map(|line| line.split(':').next().unwrap().to_owned()).collect())
     }
 
     fn resolve(&self, lin: Lin) -> Lin {
@@ -279,7 +279,7 @@ fn undo_gives_no_access_back() {
         let mut fixture = Fixture::new();
         fixture.run(script);
         let notes = fixture.plan("monday").notes.lines();
-        assert!(notes[0].starts_with("/p/a: access is not given back to"), "{script}: {notes:?}");
+        assert!(notes[0].to_string().starts_with("/p/a: access is not given back to"), "{script}: {notes:?}");
         fixture.undo("monday", usize::MAX);
         assert_eq!(fixture.tree(), ORIGINAL.replace("=A", "=A:600"), "{script}");
     }
@@ -357,7 +357,7 @@ fn last_run_of_changes_is_undone_if_a_snapshot_has_the_work_of_others() {
     ] {
         let mut fixture = Fixture::new();
         fixture.run(script);
-        assert_eq!(fixture.plan("monday").left.lines.last(), Some(&format!("/p/a: {reason}")), "{script}");
+        assert_eq!(fixture.plan("monday").left.sentences().last(), Some(&format!("/p/a: {reason}")), "{script}");
         fixture.undo("monday", usize::MAX);
         assert_eq!(fixture.tree(), ORIGINAL.replace("=A", &format!("={file}")), "{script}");
         assert_eq!(fixture.undo("monday", usize::MAX).0, 0, "{script}");

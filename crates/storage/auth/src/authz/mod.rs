@@ -324,6 +324,9 @@ where
                     let certificate = request.extensions().get().cloned();
                     request.extensions_mut().insert(Delegation::on_listener(caller.clone(), listener, certificate));
                 }
+                if Access::Viewer.admits(&caller) && !Access::Operator.admits(&caller) {
+                    request.extensions_mut().insert(types::problem::HidesFileNames);
+                }
                 request.extensions_mut().insert(caller);
                 Either::Left(self.inner.call(request))
             }

@@ -31,7 +31,7 @@ pub(super) struct Claim<'a> {
 pub(super) enum Refusal {
     #[display("has been revoked")]
     Revoked,
-    #[display("is blocked: another admin, or root on a node, can run `holdfast user unblock`")]
+    #[display("is blocked: another admin, or root on a node, can unblock the user")]
     Blocked,
     #[display(
         "has been revoked, or is newer than the backup that this cluster was recovered from: ask an administrator for a \

@@ -31,10 +31,10 @@ pub enum TokenStoreError {
     #[error("unknown join token: it has expired, has been withdrawn or was issued by another node; create a new one")]
     Unknown,
     /// The token has expired.
-    #[error("join token has expired: create a new one with `holdfast cluster token`")]
+    #[error("join token has expired: create a new one")]
     Expired,
     /// Another node has redeemed the token.
-    #[error("join token was used by another node: create a new one with `holdfast cluster token`")]
+    #[error("join token was used by another node: create a new one")]
     Used,
     /// The store is full.
     #[error("{TOKENS_MAX} join tokens are outstanding: wait for some to expire")]

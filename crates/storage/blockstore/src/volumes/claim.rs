@@ -166,7 +166,7 @@ mod tests {
         let fixture = abandoned().await;
         let claim = |cluster| fixture.opener.claim(&fixture.dirs, Claim { cluster, reuses_others: false });
         let refused = claim(None).await.err().unwrap();
-        assert!(refused.to_string().contains("--reuse-volumes"), "{refused}");
+        assert!(matches!(refused, VolumeError::NotEmpty { .. }), "{refused}");
         let refused = claim(Some(THEIRS)).await.err().unwrap();
         assert!(matches!(refused, VolumeError::OtherCluster { owner, .. } if owner == OURS), "{refused}");
 

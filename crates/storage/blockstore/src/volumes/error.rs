@@ -16,22 +16,13 @@ pub enum VolumeError {
     #[error(transparent)]
     Store(#[from] BlockStoreError),
     /// A directory for a new volume already holds blocks.
-    #[error(
-        "{} contains the blocks of an existing cluster. If that is running, join it with `holdfast cluster join`. If \
-         its metadata is lost, start holdfastd with --reuse-volumes, create the new cluster, and run \
-         `holdfast cluster recover`, which reuses the blocks",
-        path.display()
-    )]
+    #[error("{} contains the blocks of an existing cluster, which a new volume must not overwrite", path.display())]
     NotEmpty {
         /// The volume's directory.
         path: PathBuf,
     },
     /// A directory holds the blocks of another cluster.
-    #[error(
-        "{} is a volume of another cluster ({owner}): use an empty directory. If this cluster is to be recovered \
-         from that one's backups, join the node with `holdfastd --reuse-volumes`",
-        path.display()
-    )]
+    #[error("{} is a volume of another cluster ({owner}): use an empty directory", path.display())]
     OtherCluster { path: PathBuf, owner: ClusterId },
     /// The number of directories differs from the number of volumes in the node's identity.
     #[error(

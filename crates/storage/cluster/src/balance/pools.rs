@@ -42,7 +42,9 @@ pub async fn ensure_pool(survey: &Survey, constraint: Constraint) -> Result<Pool
 /// `Conflict` with the reason if one has not; there is no leader.
 pub async fn check_drain(survey: &Survey, volumes: &[VolumeId]) -> Result<()> {
     let Some(error) = observe(survey).await?.drain_error(volumes) else { return Ok(()) };
-    Err(Failure::new(ErrorKind::Conflict, ErrorCode::CannotDrain, format!("cannot move the replicas: {error}")).into())
+    Err(Failure::new(ErrorKind::Conflict, ErrorCode::CannotDrain, format!("cannot move the replicas: {error}"))
+        .with_remedies(error.remedies())
+        .into())
 }
 
 /// Applies an administrator's changes to a pool.

@@ -29,7 +29,7 @@ use futures::stream::{self, FuturesUnordered, Stream, StreamExt as _};
 use namespace::View;
 use runtime::Clock;
 use tokio::sync::oneshot;
-use types::problem::{Span, Text};
+use types::problem::{Remedy, Span, Text};
 use types::{
     BlockId, BlockLocation, BlockPart, BlockRange, CloudCopy, Digest, ErrorKind, NodeId, OperationError, PgId,
     PlacementGroup, VolumeId, text,
@@ -371,8 +371,8 @@ fn unreadable(id: BlockId, pg: PgId, failure: Option<ClusterError>) -> Failure {
 }
 
 fn given_up(id: BlockId) -> Failure {
-    let text = format!("block {id} is lost and was given up: heal it with `holdfast repo heal`, or delete the file");
-    Failure::new(ErrorKind::Corrupt, ErrorCode::LostBlock, text).with("block", id)
+    let text = text!("a part of the file is lost and was given up (block {})", Span::value(id));
+    Failure::new(ErrorKind::Corrupt, ErrorCode::LostBlock, text).remedy(Remedy::heal_lost_data()).with("block", id)
 }
 
 fn moving(id: BlockId) -> Failure {

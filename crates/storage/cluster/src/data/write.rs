@@ -26,8 +26,10 @@ use control::hold::Hold;
 use runtime::{Clock, OnError, Tasks};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
+use types::problem::{Remedy, Span};
 use types::{
     BlockId, Digest, ErrorKind, NodeId, OperationError, PgId, PlacementGroup, Pool, Replica, ReplicaSet, WritePriority,
+    text,
 };
 use wire::{ErrorCode, Failure, InvalidMessage, peer, v1};
 
@@ -152,9 +154,8 @@ impl BlockWriter {
         }
         let Some(hold) = self.state.peek(|view| view.records::<Hold>()).unwrap_or_default().pop() else { return error };
         let failure = Failure::from(error);
-        let message =
-            format!("{}; the hold {} keeps unused blocks: see `holdfast cluster holds`", failure.message, hold.name);
-        Failure { message: message.into(), ..failure }.into()
+        let message = text!("{}; the hold {} keeps unused blocks", failure.message, Span::value(&hold.name));
+        Failure { message, ..failure }.remedy(Remedy::list_holds()).into()
     }
 
     /// Returns a group's pool and the members that its constraint excludes, if the others are a write quorum.
@@ -367,8 +368,9 @@ impl Tally {
             // Retrying does not help when the volumes are full.
             None if self.failed == 0 => {
                 let last = last.map(|failure| format!(" ({failure})")).unwrap_or_default();
-                let advice = "see `holdfast fs df`, then delete files or snapshots, or add capacity";
-                Err(Failure::new(ErrorKind::NoSpace, ErrorCode::NoSpace, format!("volumes are full: {advice}{last}"))
+                let remedies = [Remedy::show_space(), Remedy::free_space(), Remedy::add_disk()];
+                Err(Failure::new(ErrorKind::NoSpace, ErrorCode::NoSpace, text!("volumes are full{}", last))
+                    .with_remedies(remedies)
                     .into())
             }
             _ => {

@@ -1,7 +1,8 @@
 //! Checks a request to change the erasure coding of a pool, or to give it more replicas.
 
 use placement::Topology;
-use types::{ErasurePolicy, ErasureScheme, ErrorKind, Pool};
+use types::problem::{Remedy, Span};
+use types::{ErasurePolicy, ErasureScheme, ErrorKind, Pool, text};
 use wire::{ErrorCode, Failure, v1};
 
 use super::batch::BATCH_BYTES;
@@ -32,7 +33,12 @@ pub async fn requested_policy(
     }
     let Some(scheme) = scheme else {
         if request.erasure_after.is_some() || request.erasure_without_backup == Some(true) {
-            return Err(invalid_setting("these options need erasure coding: add a scheme, such as --erasure 4+2"));
+            return Err(Failure::new(
+                ErrorKind::InvalidRequest,
+                ErrorCode::BadPoolSetting,
+                text!("these options need erasure coding: add a scheme, such as {} 4+2", Span::setting("erasure")),
+            )
+            .into());
         }
         return Ok(None);
     };
@@ -61,14 +67,14 @@ fn check_space(topology: &Topology, pool: &Pool, scheme: Option<ErasureScheme>, 
     if deficit == 0 {
         return Ok(());
     }
-    let advice = if topology.is_held { "see `holdfast cluster holds`" } else { "delete files and snapshots" };
-    let text = format!(
-        "converting pool {} to {target} needs at least {} MiB more than its online disks have: add capacity with `holdfast disk add`, \
-         or {advice}",
-        pool.name(),
-        deficit.div_ceil(1 << 20),
+    let advice = if topology.is_held { Remedy::list_holds() } else { Remedy::free_space() };
+    let text = text!(
+        "converting pool {} to {} needs at least {} MiB more than its online disks have",
+        Span::pool(pool.name()),
+        Span::value(target),
+        Span::value(deficit.div_ceil(1 << 20))
     );
-    Err(Failure::new(ErrorKind::NoSpace, ErrorCode::NoSpace, text))
+    Err(Failure::new(ErrorKind::NoSpace, ErrorCode::NoSpace, text).with_remedies([Remedy::add_disk(), advice]))
 }
 
 fn unplaceable(pool: &Pool, scheme: ErasureScheme, nodes: usize) -> Failure {

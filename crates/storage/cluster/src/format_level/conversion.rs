@@ -199,7 +199,7 @@ fn next_step(own: NodeId, log_end: Position, others: &[Member]) -> Step<'_> {
     if !obstacles.is_empty() {
         return Step::Wait(format!(
             "{}. Stop holdfastd there, and start it with this release; if addresses have changed, list them in \
-             `[network.peers]`. Nothing has changed yet, so you can also go back to 0.4.0, for example to remove a lost node; see docs/upgrades.md",
+             `[network.peers]`. Nothing has changed yet, so you can also go back to 0.4.0, for example to remove a lost node",
             obstacles.join(", and ")
         ));
     }

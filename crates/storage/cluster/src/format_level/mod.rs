@@ -106,8 +106,8 @@ pub(crate) const fn takes_part(status: &v1::NodeStatus) -> bool {
 /// Returns the error for a node that tries to join a cluster below [`FLOOR`].
 pub fn cluster_too_old() -> Failure {
     let message = "the cluster runs release 0.4.0 or an earlier one, which this release cannot join: upgrade the cluster \
-                   first, as docs/upgrades.md describes, or install its release on this machine";
-    Failure::new(ErrorKind::Conflict, ErrorCode::FormatLevelNotRaised, message)
+                   first, or install its release on this machine";
+    Failure::new(ErrorKind::Conflict, ErrorCode::FormatLevelNotRaised, message).remedy(Remedy::upgrade_nodes())
 }
 
 /// Returns the update that starts a new cluster at the newest level that its first node supports.

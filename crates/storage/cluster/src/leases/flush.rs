@@ -262,6 +262,6 @@ fn warn_about(silent: &[String]) {
         let warning =
             format!("left out the unsent changes of {holder}, which did not answer within {} s", WAIT_MAX.as_secs());
         tracing::warn!("{warning}");
-        wire::warning::add(&warning);
+        wire::warning::add(warning);
     }
 }

@@ -10,8 +10,10 @@ use std::sync::Arc;
 use control::hold::Hold;
 use control::{By, State};
 use namespace::{StoreError, View};
+use types::problem::{Problem, Remedy, Span, Text};
 use types::{
     Action, ErrorKind, Node, NodeId, PlacementGroup, Pool, Principal, RecordUpdate, Replica, ReplicaState, VolumeId,
+    text,
 };
 use wire::{ErrorCode, Failure, v1};
 
@@ -46,9 +48,8 @@ impl NodeAdmin<'_> {
     pub async fn set_mode(&self, mode: Mode, force: bool) -> Result<()> {
         let cluster = self.inspect().await?;
         if cluster.states.of(self.node).fenced {
-            let reason = format!("node {} was fenced by --force-new-cluster", cluster.node.name);
-            let advice = "it is removed once the files with lost blocks are healed or deleted; see docs/runbooks.md";
-            return Err(refusal(ErrorCode::Fenced, format!("{reason}: {advice}")));
+            let text = text!("node {} was fenced when a new cluster was forced", Span::node(&cluster.node.name));
+            return Err(refusal(ErrorCode::Fenced, text.remedy(Remedy::finish_fencing())));
         }
         let resource = format!("{}: {mode}", cluster.node.name);
         let mut accept_loss = BTreeSet::new();
@@ -82,9 +83,10 @@ impl NodeAdmin<'_> {
         cluster.check_has(volume)?;
         cluster.check_not_held(&[volume], accept_loss)?;
         if volumes.iter().all(|other| *other == volume || cluster.states.of(self.node).is_retiring(*other)) {
-            let advice =
-                "add another with `holdfast disk add`, or use `holdfast disk replace` or `holdfast node remove`";
-            return Err(refusal(ErrorCode::LastVolume, format!("this is the last disk of node {name}: {advice}")));
+            let remedies = [Remedy::add_disk(), Remedy::replace_a_disk(), Remedy::remove_node(name)];
+            let problem =
+                Problem::from(text!("this is the last disk of node {}", Span::node(name))).with_remedies(remedies);
+            return Err(refusal(ErrorCode::LastVolume, problem));
         }
         let accept_loss = self.check_data_can_move(&cluster, &[volume], accept_loss).await?;
         check_drain(self.survey, &[volume]).await?;
@@ -116,14 +118,18 @@ impl NodeAdmin<'_> {
         let refuse = |message: String| Err(refusal(ErrorCode::CannotDrain, message));
         let reported = cluster.statuses.iter().find(|status| node_id(status) == self.node && status.reachable);
         let Some(v1::NodeStatus { volumes, .. }) = reported.filter(|_| state.mode == Mode::InService) else {
-            let advice = format!("start it, or run `holdfast node resume {name}`");
-            return refuse(format!("node {name} must be up and in service: {advice}"));
+            let text = text!("node {} must be up and in service", Span::node(name));
+            return Err(refusal(
+                ErrorCode::CannotDrain,
+                text.remedy(Remedy::start_node(name)).remedy(Remedy::resume_node(name)),
+            ));
         };
         let existing = volumes.iter().find(|volume| Path::new(&volume.dir) == dir);
         let existing = existing.and_then(|volume| volume.volume.parse::<VolumeId>().ok());
         let is_successor = state.successors.iter().any(|(of, new)| *new == old && cluster.check_has(*of).is_ok());
         if is_successor || state.successors.get(&old).is_some_and(|new| Some(*new) != existing) {
-            return refuse("the disk is already part of a replacement: see `holdfast job list`".to_owned());
+            let text = Text::from("the disk is already part of a replacement");
+            return Err(refusal(ErrorCode::CannotDrain, text.remedy(Remedy::show_jobs())));
         }
         // A new drive may have been mounted in place of the old one, if that has failed.
         let works = |volume| cluster.working_volumes().contains(&volume);
@@ -221,8 +227,11 @@ impl ClusterView {
         if !self.is_held || accept_loss || !self.working_volumes().iter().any(|volume| volumes.contains(volume)) {
             return Ok(());
         }
-        let advice = "see `holdfast cluster holds`, or use --accept-loss to copy the rest before its release";
-        Err(refusal(ErrorCode::LastReplicas, format!("a hold keeps blocks that would not be copied: {advice}")))
+        let text = Text::from(
+            "a hold keeps blocks that would not be copied: end it first, or give those up and \
+             copy the rest",
+        );
+        Err(refusal(ErrorCode::LastReplicas, text.remedy(Remedy::list_holds()).remedy(Remedy::give_up_data())))
     }
 
     fn others(&self) -> impl Iterator<Item = (&v1::NodeStatus, &NodeState)> {
@@ -283,12 +292,17 @@ impl ClusterView {
         let is_unused = !has_groups && view.group_usage()?.values().all(|usage| usage.is_complete(self.node.id));
         let what = match (lost, if is_unused { 0 } else { self.sole_replicas }) {
             (0, 0) => return Ok(()),
-            (0, blocks) => format!("the only replica of {blocks} blocks"),
-            (groups, _) => format!("the only replica or an essential shard of blocks in {groups} placement groups"),
+            (0, _) => "the only replica",
+            _ => "the only replica or an essential shard",
         };
-        let reason = format!("node {} has {what}, and cannot serve it", self.node.name);
-        let advice = "bring it back, or use --accept-loss to lose that data";
-        Err(refusal(ErrorCode::LastReplicas, format!("{reason}: {advice}")))
+        let text = text!(
+            "node {} has {} of the data of some files, and cannot serve it. Without that disk \
+             those files are lost, unless a backup has them: bring it back if you can",
+            Span::node(&self.node.name),
+            what
+        );
+        let problem = text.remedy(Remedy::list_unreadable_files()).remedy(Remedy::give_up_data());
+        Err(refusal(ErrorCode::LastReplicas, problem))
     }
 
     /// Returns the update that puts the node into maintenance. It also rewrites the states of the other nodes, so that
@@ -312,8 +326,9 @@ impl ClusterView {
         let name = &self.node.name;
         let voters = self.voters();
         let refuse = |what: String| {
-            let advice = "wait for the other nodes, or use --force to accept the interruption";
-            Err(refusal(ErrorCode::Quorum, format!("stopping node {name} would leave {what}: {advice}")))
+            let text =
+                text!("stopping node {} would leave {}: wait for the other nodes", Span::node(name), Span::value(what));
+            Err(refusal(ErrorCode::Quorum, text.remedy(Remedy::show_nodes()).remedy(Remedy::accept_interruption())))
         };
         let left = available.iter().filter(|status| voters.contains(&node_id(status))).count();
         if voters.contains(&self.node.id) && 2 * left <= voters.len() {
@@ -331,8 +346,8 @@ impl ClusterView {
         };
         match (self.groups.iter().filter(lacks_quorum).count(), self.count_unreadable(view, &volumes)?) {
             (0, 0) => Ok(()),
-            (0, groups) => refuse(format!("{groups} placement groups with blocks that are unreadable until repaired")),
-            (groups, _) => refuse(format!("{groups} placement groups without a quorum of replicas")),
+            (0, _) => refuse("some files unreadable until their data is repaired".to_owned()),
+            _ => refuse("some files without a quorum of replicas".to_owned()),
         }
     }
 
@@ -350,8 +365,8 @@ impl ClusterView {
     }
 }
 
-fn refusal(code: ErrorCode, message: String) -> ClusterError {
-    Failure::new(ErrorKind::Conflict, code, message).into()
+fn refusal(code: ErrorCode, problem: impl Into<Problem>) -> ClusterError {
+    Failure::explained(ErrorKind::Conflict, code, problem).into()
 }
 
 /// Reports what still depends on a node, or on one of its volumes.

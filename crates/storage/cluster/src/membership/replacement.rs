@@ -10,6 +10,7 @@ use control::hold::Hold;
 use control::job::{self, JobError, JobKind, Progress};
 use namespace::{StoreError, View};
 use serde::{Deserialize, Serialize};
+use types::problem::Remedy;
 use types::{Action, ErrorKind, NodeId, VolumeId};
 use wire::{ErrorCode, Failure};
 
@@ -83,10 +84,9 @@ impl Replacement {
             let left = left.unwrap_or_default();
             total = left.max(total);
             let uncopied = state.peek(|view| view.record::<Uncopied>(&self.new.to_string()))?;
-            let phase =
-                uncopied.map_or("copying", |_| "copying, but held up by bad blocks (see `holdfast fs damaged`)");
+            let phase = uncopied.map_or("copying", |_| "copying, but held up by bad blocks");
             let is_held = left == 0 && state.read_local(|view| Hold::widest(&view)).await?.is_some();
-            let phase = if is_held { "waiting for a hold (see `holdfast cluster holds`)" } else { phase };
+            let phase = if is_held { "waiting for a hold" } else { phase };
             progress.begin_transfer(phase, total);
             progress.set_bytes(total - left);
             state.clock.sleep(POLL_INTERVAL).await;
@@ -100,13 +100,14 @@ impl Replacement {
         }
         let states = NodeStates::read(view)?;
         let state = states.of(self.node);
-        let stopped =
-            |reason: &'static str| Err(Failure::new(ErrorKind::Conflict, ErrorCode::CannotDrain, reason).into());
+        let stopped = |reason: &'static str| {
+            Err(Failure::new(ErrorKind::Conflict, ErrorCode::CannotDrain, reason).remedy(Remedy::list_disks()).into())
+        };
         if !state.is_retiring(self.old) {
-            return stopped("the old disk was returned to service: run `holdfast disk replace` again");
+            return stopped("the old disk was returned to service: replace it again");
         }
         if state.lost.contains(&self.new) || state.is_retiring(self.new) {
-            return stopped("the new disk has failed or is being removed: see `holdfast disk list`");
+            return stopped("the new disk has failed or is being removed");
         }
         let usage = view.group_usage()?;
         let mut left = 0;

@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use control::{By, State};
 use namespace::View;
+use types::problem::{Problem, Remedy, Span};
 use types::{
     ErrorKind, GroupChange, Node, NodeId, NodeVolume, Operation, PlacementGroup, PoolOperation, RecordUpdate,
-    Registration, Replica, ReplicaChange, ReplicaState, VolumeId,
+    Registration, Replica, ReplicaChange, ReplicaState, VolumeId, text,
 };
 use wire::{ErrorCode, Failure};
 
@@ -105,11 +106,13 @@ impl TakeBack<'_> {
     fn check_known(&self, nodes: &[Node]) -> Result<()> {
         let is_unknown = |volume: &&VolumeId| nodes.iter().all(|node| !node.volumes.contains(*volume));
         let Some(volume) = self.unlabelled.iter().find(is_unknown) else { return Ok(()) };
-        let text = format!(
-            "volume {volume} has blocks, but names no cluster and is unknown to this one: use an empty directory. If \
-             this cluster is to be recovered from a backup, join the node with `holdfastd --reuse-volumes`"
+        let text = text!(
+            "volume {} has blocks, but names no cluster and is unknown to this one: use an empty \
+             directory",
+            Span::value(volume)
         );
-        Err(Failure::new(ErrorKind::Conflict, ErrorCode::UnexplainedData, text).with("volume", volume).into())
+        let failure = Failure::new(ErrorKind::Conflict, ErrorCode::UnexplainedData, text);
+        Err(failure.remedy(Remedy::reuse_volumes()).with("volume", volume).into())
     }
 
     /// A node that merely fails to answer this one may still be serving others from the original of a copied volume.
@@ -123,8 +126,11 @@ impl TakeBack<'_> {
             let up = former.iter().find(|node| states.of(node.id).health == Health::Up);
             let Some(Node { name, .. }) = responding.or(up) else { return Ok(()) };
             if responding.is_some() || clock.now() >= deadline {
-                let advice = "stop that node, or release the volume with `holdfast disk remove`";
-                return Err(refusal(format!("a volume is in use by node {name}, which is up: {advice}")));
+                let text = text!(
+                    "a volume is in use by node {}, which is up: stop that node, or release the volume",
+                    Span::node(name)
+                );
+                return Err(refusal(text.remedy(Remedy::remove_a_disk(name))));
             }
             clock.sleep(POLL_INTERVAL).await;
         }
@@ -141,8 +147,8 @@ fn has_any(node: &Node, volumes: &[VolumeId]) -> bool {
     node.volumes.iter().any(|volume| volumes.contains(volume))
 }
 
-fn refusal(message: String) -> ClusterError {
-    Failure::new(ErrorKind::Conflict, ErrorCode::UnusableDirectory, message).into()
+fn refusal(problem: impl Into<Problem>) -> ClusterError {
+    Failure::explained(ErrorKind::Conflict, ErrorCode::UnusableDirectory, problem).into()
 }
 
 /// Returns whether taking the volumes would give `taker` two members of a group. A move in progress can be cancelled.
@@ -152,12 +158,19 @@ fn is_shared(group: &PlacementGroup, volumes: &[VolumeId], taker: NodeId) -> boo
 }
 
 fn shared_groups(Node { name, volumes, .. }: &Node) -> ClusterError {
-    let command = if volumes.len() == 1 { format!("node remove {name}") } else { format!("disk remove {name} DISK") };
-    refusal(format!(
-        "this volume is still a disk of node {name}, and this node has other replicas of its data. Return it to that \
-         node, or join a new node with it. If the pool has enough other nodes and space, you can instead run `holdfast \
-         {command} --accept-loss` first. That is safe, because the blocks are found again when the volume is added"
-    ))
+    let remove = if volumes.len() == 1 {
+        Remedy::remove_node_accepting_loss(name)
+    } else {
+        Remedy::remove_disk_accepting_loss(name)
+    };
+    let text = text!(
+        "this volume is still a disk of node {}, and this node has other replicas of its \
+             data. Return it to that node, or join a new node with it. If the pool has enough \
+             other nodes and space, you can instead remove it there first. That is safe, because \
+             the blocks are found again when the volume is added",
+        Span::node(name)
+    );
+    refusal(text.remedy(Remedy::create_join_token()).remedy(remove))
 }
 
 /// Returns the operations that leave `taker` as the only node with the volumes. Its replicas are rebuilding ones, so

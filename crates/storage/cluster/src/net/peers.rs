@@ -116,7 +116,7 @@ impl Peers {
     /// Returns the channel to a node at `address`, unless the node is fenced: it may be running with another history.
     pub(super) fn channel_at(&self, node: NodeId, address: &str, traffic: Traffic) -> Result<Connection, ConnectError> {
         if self.registry.is_fenced(node) {
-            let reason = format!("node {node} was fenced by --force-new-cluster");
+            let reason = format!("node {node} was fenced when a new cluster was forced");
             return Err(ConnectError::Unreachable { address: address.to_owned(), reason });
         }
         self.channels.get(node, address, traffic)

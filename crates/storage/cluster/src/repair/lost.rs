@@ -9,9 +9,10 @@ use std::time::Duration;
 use blockstore::volumes::Volumes;
 use namespace::{Losses, View};
 use placement::{Disposition, Topology};
+use types::problem::{Remedy, Span};
 use types::{
     BlockId, BlockLocation, ErasureScheme, ErrorKind, Lin, NewLocation, Node, Operation, Principal, Relocation,
-    VolumeId,
+    VolumeId, text,
 };
 use wire::{ErrorCode, Failure, peer, v1};
 
@@ -197,11 +198,15 @@ impl Candidate {
 
 fn unanswered(node: &Node, error: &ClusterError) -> Failure {
     let name = &node.name;
-    let message = format!(
-        "node {name} may have the lost blocks, but cannot be searched ({error}): bring it back, or give up its data \
-         with --accept-loss of `holdfast node remove` or `holdfast disk remove`"
+    let message = text!(
+        "node {} may have the lost blocks, but cannot be searched ({}): bring it back, or \
+             give up its data",
+        Span::node(name),
+        Span::detail(error)
     );
-    Failure::new(ErrorKind::Conflict, ErrorCode::LastReplicas, message)
+    let remedies =
+        [Remedy::start_node(name), Remedy::remove_node_accepting_loss(name), Remedy::remove_disk_accepting_loss(name)];
+    Failure::new(ErrorKind::Conflict, ErrorCode::LastReplicas, message).with_remedies(remedies)
 }
 
 #[cfg(test)]

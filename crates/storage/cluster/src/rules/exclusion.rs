@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use namespace::View;
 use placement::Topology;
-use types::problem::Span;
+use types::problem::{Remedy, Span};
 use types::{Distances, ErrorKind, Labels, NodeId, PlacementGroup, PlacementRule, Pool, text};
 use wire::{ErrorCode, Failure};
 
@@ -31,21 +31,21 @@ pub(crate) fn excluded_members(view: &View, pool: &Pool, group: &PlacementGroup)
 pub(crate) fn refusal(view: &View, pool: &Pool, needed: u16) -> Result<Failure> {
     let Pool { constraint, .. } = pool;
     let allowed = read_topology(view)?.eligible_nodes(constraint);
-    let rule = format!("the placement rule ({constraint}) of pool {}", pool.name());
+    let rule = text!("the placement rule ({}) of pool {}", Span::value(constraint), Span::pool(pool.name()));
     if allowed >= usize::from(needed) {
-        let text = format!("{rule} excludes nodes whose replicas are still being moved: see `holdfast placement list`");
-        return Ok(Failure::new(ErrorKind::Unavailable, ErrorCode::RuleNotMet, text));
+        let text = text!("{} excludes nodes whose replicas are still being moved", rule);
+        return Ok(
+            Failure::new(ErrorKind::Unavailable, ErrorCode::RuleNotMet, text).remedy(Remedy::list_placement_rules())
+        );
     }
     let rules = view.records::<PlacementRule>()?;
     let mut rules = rules.iter().map(|stored| stored.value).filter(|rule| rule.pool == pool.id);
     let will_yield = rules.any(|rule| rule.best_effort && !rule.is_suspended);
     let kind = if will_yield { ErrorKind::Unavailable } else { ErrorKind::Conflict };
     let allowed = types::plural(allowed as u64, "node");
-    let text = format!(
-        "{rule} allows {allowed}, but a write needs {needed}: see `holdfast placement list`, then add or relabel \
-         nodes, or set the rule with --best-effort"
-    );
-    Ok(Failure::new(kind, ErrorCode::RuleNotMet, text))
+    let text = text!("{} allows {}, but a write needs {}", rule, Span::value(allowed), Span::value(needed));
+    let remedies = [Remedy::list_placement_rules(), Remedy::add_matching_nodes(), Remedy::allow_best_effort()];
+    Ok(Failure::new(kind, ErrorCode::RuleNotMet, text).with_remedies(remedies))
 }
 
 /// Returns whether a pool's constraint allows too few nodes for a write to one of its groups.

@@ -12,9 +12,10 @@ mod report;
 mod suspender;
 mod targets;
 
+use types::problem::{Remedy, Span};
 use types::{
     Action, Condition, Constraint, DiskClass, ErrorKind, FileKind, Lin, OperationError, PlacementCheck, PlacementRule,
-    Pool, PoolId, Principal, RecordUpdate,
+    Pool, PoolId, Principal, RecordUpdate, text,
 };
 use wire::{ErrorCode, Failure};
 
@@ -89,8 +90,10 @@ pub async fn unset(state: &ReplicatedState, principal: Principal, directory: Lin
     let update = update.put(&name, &PlacementCheck::default(), Condition::Any).audited(Action::UnsetPlacement, &path);
     match state.propose_for(principal, update.into()).await {
         Err(ClusterError::Operation(OperationError::ConditionFailed { .. })) => {
-            let text = format!("{path} has no placement rule of its own: see `holdfast placement list`");
-            Err(Failure::new(ErrorKind::NotFound, ErrorCode::NoRule, text).into())
+            let text = text!("{} has no placement rule of its own", Span::path(&path));
+            Err(Failure::new(ErrorKind::NotFound, ErrorCode::NoRule, text)
+                .remedy(Remedy::list_placement_rules())
+                .into())
         }
         result => result.map(drop),
     }
@@ -114,11 +117,9 @@ fn check_class(view: &namespace::View, class: DiskClass) -> Result<()> {
     if NodeStates::read(view)?.classes().0.values().any(|found| *found == class) {
         return Ok(());
     }
-    let text = format!(
-        "no disk has the class {class}: see `holdfast disk list`, then add a disk or correct its class with `holdfast \
-         disk add DIR --class {class}`"
-    );
-    Err(Failure::new(ErrorKind::Conflict, ErrorCode::RuleUnsatisfiable, text).into())
+    let text = text!("{}: no disk has the class {}", Span::setting("class"), Span::value(class));
+    let remedies = [Remedy::list_disks(), Remedy::add_disk_of_class(class)];
+    Err(Failure::new(ErrorKind::Conflict, ErrorCode::RuleUnsatisfiable, text).with_remedies(remedies).into())
 }
 
 async fn check_feasible(survey: &Survey, constraint: &Constraint, pools: &[Pool], needs_class: bool) -> Result<()> {
@@ -138,10 +139,13 @@ async fn check_feasible(survey: &Survey, constraint: &Constraint, pools: &[Pool]
         let text = "the distances between the nodes have not been measured yet: try again shortly";
         return Err(Failure::new(ErrorKind::Unavailable, ErrorCode::NotMeasured, text).into());
     }
-    let what = if constraint.class.is_some() { "disk" } else { "node" };
-    let text = format!(
-        "the rule ({constraint}) cannot be met (replicas: {replicas}, qualifying nodes: {eligible}): see `holdfast \
-         {what} list`, then add or relabel {what}s, relax the rule, or use --best-effort"
+    let list = if constraint.class.is_some() { Remedy::list_disks() } else { Remedy::show_nodes() };
+    let text = text!(
+        "the rule ({}) cannot be met (replicas: {}, qualifying nodes: {})",
+        Span::value(constraint),
+        Span::value(replicas),
+        Span::value(eligible)
     );
-    Err(Failure::new(ErrorKind::Conflict, ErrorCode::RuleUnsatisfiable, text).into())
+    let remedies = [list, Remedy::add_matching_nodes(), Remedy::allow_best_effort()];
+    Err(Failure::new(ErrorKind::Conflict, ErrorCode::RuleUnsatisfiable, text).with_remedies(remedies).into())
 }

@@ -10,7 +10,8 @@ use prost_types::Any;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use types::encoding::is_default;
-use types::{Condition, ErrorKind, NodeId, Record, RecordWrite, Revision, Timestamp};
+use types::problem::{Problem, Remedy, Span};
+use types::{Condition, ErrorKind, NodeId, Record, RecordWrite, Revision, Timestamp, text};
 use wire::v1::JobState;
 use wire::v1::job_progress::Unit;
 use wire::{ErrorCode, Failure, JobName, RequestId, v1};
@@ -80,7 +81,7 @@ pub(super) enum Stage {
     Running { phase: String, since: Timestamp, bytes_done: u64, bytes_total: u64 },
     Succeeded,
     Partial,
-    Failed { kind: ErrorKind, code: String, message: String },
+    Failed { kind: ErrorKind, code: String, message: Problem },
     Cancelled,
 }
 
@@ -116,8 +117,8 @@ impl Stage {
         Self::Running { phase: name.to_owned(), since, bytes_done, bytes_total }
     }
 
-    pub fn failed(Failure { kind, code, message, .. }: Failure) -> Self {
-        let message = message.truncated(MESSAGE_LENGTH_MAX).to_string();
+    pub fn failed(Failure { kind, code, message, remedies, .. }: Failure) -> Self {
+        let message = Problem::from(message).with_remedies(remedies).truncated(MESSAGE_LENGTH_MAX);
         Self::Failed { kind, code: code.to_string(), message }
     }
 }
@@ -211,18 +212,19 @@ impl<P: Serialize + DeserializeOwned> Job<P> {
             Stage::Partial => JobState::Partial,
             Stage::Cancelled => JobState::Cancelled,
             Stage::Failed { kind, code, message } => {
-                job.error = Some(Failure::new(*kind, ErrorCode::from_name(code), message.clone()).into());
+                job.error = Some(Failure::explained(*kind, ErrorCode::from_name(code), message.clone()).into());
                 JobState::Failed
             }
         };
         job.set_state(state);
         if self.needs_attention(jobs) {
-            let (outcome, accepted) = match &self.stage {
-                Stage::Failed { message, .. } => (format!("failed: {message}"), "the failure"),
-                _ => ("is incomplete".to_owned(), "that"),
+            let what = text!("{} of {}", Span::value(&self.kind), job.typed_subject());
+            let outcome = match &self.stage {
+                Stage::Failed { code, message, .. } => message.clone().context(text!("{} failed", what)).or_code(code),
+                _ => ErrorCode::Job.problem(text!("{} is incomplete", what)),
             };
-            job.problems.push(format!("{} of {} {outcome}", self.kind, self.subject));
-            job.problems.push(format!("run it again, or accept {accepted} with `holdfast job dismiss {name}`"));
+            let advice = ErrorCode::Job.problem("run it again, or accept that").remedy(Remedy::dismiss_job(&name));
+            job.problems = vec![outcome.into(), advice.into()];
         }
         job
     }

@@ -288,7 +288,7 @@ async fn failure_needs_attention_until_it_is_superseded_or_dismissed() {
     fixture.boot(1);
     let cloud = fixture.failed_job("cloud").await;
     let disk = fixture.failed_job("disk").await;
-    assert_eq!(fixture.job(&cloud).problems[0], "manual of cloud failed: access denied");
+    assert_eq!(fixture.job(&cloud).problems[0].to_string(), "manual of cloud failed: access denied");
 
     let retry = fixture.start(1, "cloud").await;
     let attempt = fixture.next_attempt().await;

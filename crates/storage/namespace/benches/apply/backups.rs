@@ -56,7 +56,7 @@ pub const OPERATIONS: &[(&str, Prepare)] = &[
     }),
     ("fail a job", |fixture| {
         let Job { id: job, fence, .. } = begin(fixture);
-        Operation::Job(JobOperation::Fail { job, fence, reason: "the site is full".to_owned() })
+        Operation::Job(JobOperation::Fail { job, fence, reason: "the site is full".into() })
     }),
     ("cancel a job", |fixture| Operation::Job(JobOperation::Cancel { job: begin(fixture).id })),
     ("delete 100 object rows of a job", |fixture| {

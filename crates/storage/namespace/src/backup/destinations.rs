@@ -3,7 +3,8 @@
 //! A *run* is one snapshot and the jobs that copy it, at most one per site.
 
 use placement::{FailureDomain, SiteConflict, choose_sites};
-use types::{Job, JobId, JobPhase, Labels, Policy, PolicyId, RecordKind, Site, SnapshotId, Target, TargetId};
+use types::problem::{Problem, Remedy, Span, Text};
+use types::{Job, JobId, JobPhase, Labels, Policy, PolicyId, RecordKind, Site, SnapshotId, Target, TargetId, text};
 
 use super::policy;
 use crate::error::{Failure, Result, no_record};
@@ -75,55 +76,64 @@ impl Destinations {
     }
 
     /// Explains why fewer sites are eligible than the policy requires, if that is so.
-    pub fn shortfall(&self) -> Option<String> {
+    pub fn shortfall(&self) -> Option<Problem> {
         let eligible = self.eligible();
         let required = self.policy.spec.required_copies();
         let others = self.all.iter().filter(|to| eligible.iter().all(|chosen| chosen.site.id != to.site.id));
         let reasons: Vec<_> = others.filter_map(|to| self.objection(to, &eligible)).collect();
         (eligible.len() < required).then(|| {
-            let counts = format!("too few eligible sites: {} of {required} required", eligible.len());
-            [vec![counts], reasons].concat().join("; ")
+            let counts = text!("too few eligible sites: {} of {} required", eligible.len(), required);
+            Problem::join([vec![counts.into()], reasons].concat(), "; ")
         })
     }
 
     /// Explains why a site is not eligible besides those `chosen`.
-    fn objection(&self, to: &Destination, chosen: &[&Destination]) -> Option<String> {
+    fn objection(&self, to: &Destination, chosen: &[&Destination]) -> Option<Problem> {
         let name = &to.site.name;
         let distinct = self.policy.spec.copies.distinct;
         if to.site.awaits_adoption() {
-            return Some(format!("site {name} has not been adopted: run `holdfast site adopt {name} --kit FILE`"));
+            return Some(text!("site {} has not been adopted", Span::site(name)).remedy(Remedy::adopt_own_site(name)));
         }
         let with_cluster =
-            to.domain().conflict(distinct, &self.origin()).map(|found| (found, "the cluster".to_owned()));
+            to.domain().conflict(distinct, &self.origin()).map(|found| (found, Text::from("the cluster")));
         let with_site = |other: &&Destination| {
-            Some((to.domain().conflict(distinct, &[other.domain()])?, format!("site {}", other.site.name)))
+            Some((to.domain().conflict(distinct, &[other.domain()])?, text!("site {}", Span::site(&other.site.name))))
         };
         match with_cluster.or_else(|| chosen.iter().find_map(with_site)) {
             Some((SiteConflict::Unlabeled(label), _)) => {
-                Some(format!("site {name} has no {label}: run `holdfast site update {name} --{label} NAME`"))
+                let is_location = label == "location";
+                let remedy =
+                    if is_location { Remedy::set_site_location(name) } else { Remedy::set_site_organization(name) };
+                Some(text!("site {} has no {}", Span::site(name), Span::value(label)).remedy(remedy))
             }
-            Some((SiteConflict::Same(label), other)) => Some(format!("site {name} has the same {label} as {other}")),
+            Some((SiteConflict::Same(label), other)) => {
+                Some(text!("site {} has the same {} as {}", Span::site(name), Span::value(label), other).into())
+            }
             None => (!to.site.state.kit_exported).then(|| {
-                format!("the recovery kit of site {name} is not exported: run `holdfast repo kit {name} --output FILE`")
+                text!("the recovery kit of site {} is not exported", Span::site(name)).remedy(Remedy::save_kit(name))
             }),
         }
     }
 
     /// Explains why a run, which consists of `jobs`, made too few copies.
-    pub(crate) fn explain_missing_copies(&self, jobs: &[Job]) -> String {
-        let mut copies = 0;
+    pub(crate) fn explain_missing_copies(&self, jobs: &[Job]) -> Problem {
+        let mut copies = 0_usize;
         let mut reasons = Vec::new();
         for to in &self.all {
             let name = &to.site.name;
             match jobs.iter().find(|job| job.site == to.site.id).map(|job| &job.phase) {
                 Some(JobPhase::Failed(reason)) if self.all.len() == 1 => return reason.clone(),
-                Some(JobPhase::Failed(reason)) => reasons.push(format!("site {name}: {reason}")),
+                Some(JobPhase::Failed(reason)) => {
+                    reasons.push(reason.clone().context(text!("site {}", Span::site(name))))
+                }
                 Some(_) => copies += 1,
-                None => reasons.push(format!("site {name}: busy or not eligible")),
+                None => reasons.push(text!("site {}: busy or not eligible", Span::site(name)).into()),
             }
         }
-        let counts = format!("made {copies} of {} copies", self.policy.spec.required_copies());
-        [vec![counts], reasons].concat().join("; ")
+        let counts = text!("made {} of {} copies", copies, self.policy.spec.required_copies());
+        let all = Problem::join([vec![counts.into()], reasons].concat(), "; ");
+        // Failures without codes may come from the log of release 0.4.0, which must give the same row as it did then.
+        if all.code.is_empty() { Problem::opaque(all.to_string()) } else { all }
     }
 
     fn origin(&self) -> Vec<FailureDomain<'_>> {

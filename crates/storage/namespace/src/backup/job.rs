@@ -1,5 +1,6 @@
 //! Applies backup job operations: loads the records, runs the [state machine](super::job_state), stores the result.
 
+use types::problem::Problem;
 use types::{
     Fence, Job, JobId, JobOperation, JobPhase, JobStep, NodeId, ObjectReport, OperationError, Outcome, PhaseFault,
     Policy, PolicyId, PolicyTarget, RecordKind, Shrinkage, SiteId, Snapshot, SnapshotId, Target,
@@ -155,6 +156,8 @@ fn try_next_sites(tx: &mut Transaction<'_>, failed: &Job, full: bool) -> Result<
 
 /// Fails the open jobs of a site, even those whose commit is prepared.
 pub fn abandon_all(tx: &mut Transaction<'_>, site: SiteId, reason: &str) -> Result<(), Failure> {
+    // Release 0.4.0 stored a plain sentence, and replaying its log must give the same rows.
+    let reason = &Problem::opaque(reason);
     for id in policy::at_site(&*tx, site)?.into_iter().filter_map(|policy| policy.target.open_job) {
         let job = existing(tx, id)?;
         step(tx, job, &Step::Abandon(reason))?;

@@ -4,6 +4,7 @@
 //! depends on the host. A run and the cursor's advance are one operation conditional on the state's version, so each
 //! slot runs once even if several nodes believe that they are the leader.
 
+use types::problem::Problem;
 use types::{
     Job, JobOperation, JobPhase, Outcome, PolicyId, RecordKind, RunFailure, ScheduleId, ScheduleOperation,
     ScheduleSpec, ScheduleState, ScheduledRun, Shrinkage, SnapshotId, SnapshotSchedule, Timestamp,
@@ -178,9 +179,9 @@ fn succeed(state: &mut ScheduleState, now: Timestamp) {
     state.failure = None;
 }
 
-fn fail(state: &mut ScheduleState, at: Timestamp, reason: &str, retries_max: u32) {
+fn fail(state: &mut ScheduleState, at: Timestamp, reason: &Problem, retries_max: u32) {
     let count = state.failure.as_ref().map_or(1, |failure| failure.count.saturating_add(1));
-    state.failure = Some(RunFailure { at, count, reason: reason.to_owned(), retry_pending: count <= retries_max });
+    state.failure = Some(RunFailure { at, count, reason: reason.clone(), retry_pending: count <= retries_max });
 }
 
 fn existing(tx: &Transaction<'_>, name: &str) -> Result<(ScheduleId, SnapshotSchedule), Failure> {

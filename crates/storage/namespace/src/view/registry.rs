@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use types::problem::Span;
 use types::{
     Distances, Job, JobId, JobPhase, Labels, Node, NodeId, ObjectReport, OperationError, PgId, PlacementGroup, Policy,
     PolicyId, PolicyTarget, Pool, PoolId, Record, RecordKind, RoundTrips, SessionId, Site, SiteId, Snapshot,
@@ -82,6 +83,11 @@ impl View {
     /// Returns a node by id.
     pub fn node(&self, id: NodeId) -> Result<Node, Failure> {
         Ok(self.rows.row::<Nodes>(&id)?.ok_or(OperationError::NoNode { node: id })?)
+    }
+
+    /// Returns how a message names a node: by its name, or by its ID if that cannot be read.
+    pub fn node_subject(&self, id: NodeId) -> Span {
+        self.node(id).map_or_else(|_| Span::node(id), |node| Span::node(node.name))
     }
 
     /// Returns the node whose key has this fingerprint.

@@ -219,14 +219,14 @@ fn missing_or_overwritten_file_is_reported_with_remedy() {
     }
 }
 
-/// Reads an entire damaged store and asserts that the error names the file and the remedy.
+/// Reads an entire damaged store and asserts that the error names the file.
 fn assert_corruption_reported(dir: &Path, file: &Path) {
     let result = Store::open(dir).and_then(|store| store.view()?.check());
     let error = result.expect_err("every row is read");
     assert!(matches!(error, StoreError::Database { fault: DatabaseFault::Corruption, .. }), "{error:?}");
     let text = error.to_string();
     assert!(text.contains(&format!("{} is corrupt", dir.display())), "{text}");
-    assert!(text.contains(file.to_str().unwrap()) && text.contains("`holdfastd --repair`"), "{text}");
+    assert!(text.contains(file.to_str().unwrap()) && error.damage().is_some(), "{text}");
 }
 
 /// Copies a closed store.

@@ -18,6 +18,7 @@ mod repair;
 
 use std::fmt;
 
+use types::problem::Remedy;
 use types::{Pool, PoolOperation, VolumeId};
 
 use self::projection::Projection;
@@ -47,20 +48,23 @@ pub enum DrainError {
     Space(Pool),
 }
 
+impl DrainError {
+    /// Returns what would allow the drain.
+    pub fn remedies(&self) -> [Remedy; 2] {
+        match self {
+            Self::Nodes(Shortfall { pool, .. }) if pool.shards.is_some() => {
+                [Remedy::join_node(), Remedy::choose_smaller_scheme(pool.owner().name())]
+            }
+            Self::Nodes(Shortfall { pool, .. }) => [Remedy::join_node(), Remedy::lower_replicas(pool.name())],
+            Self::Space(_) => [Remedy::add_disk(), Remedy::free_space()],
+        }
+    }
+}
+
 impl fmt::Display for DrainError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Nodes(shortfall) if shortfall.pool.shards.is_some() => write!(
-                f,
-                "afterwards {shortfall}: add a node, or choose a smaller scheme or `off` with `holdfast pool set {} \
-                 --erasure`, and wait for the conversion",
-                shortfall.pool.owner().name()
-            ),
-            Self::Nodes(shortfall) => write!(
-                f,
-                "afterwards {shortfall}: add a node, or lower the count with `holdfast pool set {} --replicas N`",
-                shortfall.pool.name()
-            ),
+            Self::Nodes(shortfall) => write!(f, "afterwards {shortfall}"),
             Self::Space(pool) => write!(
                 f,
                 "the other online volumes have too little free space for the replicas of pool {}: add capacity or \

@@ -11,7 +11,7 @@ fn unjoined_node_suggests_cluster_init() {
         let daemons = Daemons::start(1);
         let error = daemons.client(0).await.snapshots().await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Conflict);
-        assert!(error.to_string().contains("cluster init"), "{error}");
+        assert!(error.explain().for_shell().contains("cluster init"), "{error}");
     });
 }
 

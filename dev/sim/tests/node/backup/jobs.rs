@@ -26,7 +26,7 @@ fn job_needs_exported_kit_and_can_be_cancelled() {
         let policy = client.create_policy(PolicySpec::new("daily", site.id, &["/"])).await.unwrap();
         let rejected = client.run_backup(policy.id, Shrinkage::Reject, false).await.unwrap_err();
         assert_eq!(rejected.kind(), ErrorKind::Conflict);
-        assert!(rejected.to_string().contains("holdfast repo kit cloud"), "{rejected}");
+        assert!(rejected.explain().for_shell().contains("holdfast repo kit cloud"), "{rejected}");
         client.kit_exported(site.id).await.unwrap();
 
         // The limit keeps the job from finishing.

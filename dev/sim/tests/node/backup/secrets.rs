@@ -39,7 +39,7 @@ fn offline_node_fetches_site_keys_on_return() {
         wait_for_secrets(&daemons).await;
         let tests = client.test_site(site.id).await.unwrap();
         assert_eq!(tests.len(), 3);
-        assert!(tests.iter().all(|test| test.problem.is_empty() && test.has_keys), "{tests:?}");
+        assert!(tests.iter().all(|test| test.problem.is_none() && test.has_keys), "{tests:?}");
     });
 }
 

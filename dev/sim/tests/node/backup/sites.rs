@@ -16,7 +16,10 @@ fn site_test_reports_missing_mount_and_writes_nothing() {
         files.rename(&dir, &dir.with_file_name("elsewhere")).unwrap();
         files.create_dirs(&dir).unwrap();
         let tests = client.test_site(site.id).await.unwrap();
-        assert!(tests.iter().all(|test| test.problem.contains("no holdfast.json")) && !tests.is_empty(), "{tests:?}");
+        assert!(
+            tests.iter().all(|test| format!("{:?}", test.problem).contains("no holdfast.json")) && !tests.is_empty(),
+            "{tests:?}"
+        );
         assert!(files.list(&dir).unwrap().is_empty());
     });
 }

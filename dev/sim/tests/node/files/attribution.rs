@@ -154,7 +154,7 @@ async fn admin_mount_asserts_its_users_and_a_block_warns_of_it(office: &Office) 
     let actor = office.actor_of("create", "/asserted").await;
     assert_eq!((actor.uid, actor.verified, actor.address.as_str()), (Some(1004), false, "127.0.0.1"));
     let warnings = office.admin.block_user("1004", true).await.unwrap();
-    assert!(warnings.iter().any(|text| text.contains("mount on kiosk")), "{warnings:?}");
+    assert!(warnings.iter().any(|text| text.to_string().contains("mount on kiosk")), "{warnings:?}");
 }
 
 async fn files_service_names_its_caller(office: &Office, bob: &Endpoint) {

@@ -55,7 +55,7 @@ fn resumed_restore_accepts_only_its_own_files_and_removes_unfinished_ones() {
 
         let resumed = restore(true).await;
         assert_eq!((resumed.counts.files, resumed.failed), (1, 1), "{resumed:?}");
-        assert!(resumed.failures[0].contains("replaced"), "{resumed:?}");
+        assert!(resumed.failures[0].to_string().contains("replaced"), "{resumed:?}");
         assert_eq!(client.read_entries(copy, None, 10, None).await.unwrap().0.len(), entries.len());
     });
 }

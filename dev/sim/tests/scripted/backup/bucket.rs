@@ -183,7 +183,7 @@ impl Refusal {
             Self::NotFound => return SiteError::NotFound { site, name },
             Self::OverQuota => return SiteError::Full { site, name, reason: "HTTP 403 QuotaExceeded".to_owned() },
         };
-        SiteError::Request { site, name, operation, kind, reason: reason.to_owned() }
+        SiteError::Request { site, name, operation, kind, reason: Box::new(reason.to_owned().into()) }
     }
 }
 

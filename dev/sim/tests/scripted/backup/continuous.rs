@@ -73,7 +73,7 @@ fn survive_outage(cluster: &mut Cluster, admin: &Cli, bucket: &Bucket) -> Point 
     bucket.refuse(|_| Some(Refusal::Unavailable));
     admin.all_ok(&["fs put DIR/block /data/counted/one", "fs put DIR/block /data/two"]);
     let behind = exposure(admin, |exposure| {
-        exposure["problem"].is_string() && exposure["unprotected_seconds"] != 0 && exposure["unprotected_files"] == 2
+        exposure["problem"].is_object() && exposure["unprotected_seconds"] != 0 && exposure["unprotected_files"] == 2
     });
     assert_eq!(behind["unprotected_bytes"], 600_000, "{behind}");
     admin.finds("status", "cannot write the journal");
@@ -142,7 +142,9 @@ fn journal_survives_outage_failover_and_disaster() {
         assert_eq!(new.ok("--json fs ls -lR /data"), admin.ok("--json fs ls -lR /data"));
         bucket.take_requests();
         admin.ok("fs mkdir /data/too-late");
-        exposure(&admin, |exposure| exposure["problem"].as_str().is_some_and(|problem| problem.contains("fenced")));
+        exposure(&admin, |exposure| {
+            exposure["problem"]["message"].as_str().is_some_and(|problem| problem.contains("fenced"))
+        });
         assert!(
             !bucket
                 .take_requests()
@@ -320,7 +322,7 @@ fn backup_that_overtakes_an_interval_raises_no_alert() {
         admin.ok("fs mkdir /data/first");
         eventually("the listing", || bucket.take_requests().iter().any(is_listing));
         admin.all_ok(&["backup run p", "fs mkdir /data/second"]);
-        let last = exposure(&admin, |exposure| exposure["changed"] == false || exposure["problem"].is_string());
+        let last = exposure(&admin, |exposure| exposure["changed"] == false || exposure["problem"].is_object());
         assert!(last["problem"].is_null(), "{last}");
         assert_restores(&admin, "", &protect(&admin, &[]));
     });

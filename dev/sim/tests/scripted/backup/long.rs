@@ -254,9 +254,9 @@ fn partial_restore_has_each_file_that_any_attempt_has_completed() {
         assert_eq!(fixture.restored(" --partial --backup 1"), 3 * FILE_LENGTH);
         assert_eq!(cli.rows("repo ls --kit DIR/kit --partial /tree/b").len(), 3);
         cli.exits(0, "repo list --kit DIR/kit").assert_stderr("restore --partial");
-        cli.run("status").assert_stdout("job show backup-2");
+        cli.run("status").assert_stdout("job wait backup-2");
         let recovery = format!("cluster recover --kit {}", fixture.cluster.path("kit").display());
-        Cluster::formed_with(1, "").unwrap().cli(1).fails(&recovery, "restore --partial");
+        Cluster::formed_with(1, "").unwrap().cli(1).fails(&recovery, "restore --kit FILE --partial");
         fixture.finish();
 
         // A file whose replacement is half uploaded stays as it was. Those that have lost their directory are counted.

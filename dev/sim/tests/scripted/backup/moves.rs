@@ -162,7 +162,7 @@ fn copy_that_is_foreign_damaged_incomplete_or_diverged_is_refused() {
         f.bucket.replace(&name, None);
         f.assert_refused(&name);
         f.bucket.replace(&name, Some(bytes));
-        f.cli.exits(0, MOVE).assert_stderr("repoint every standby");
+        f.cli.exits(0, MOVE).assert_stderr("give the new one to every standby");
         f.back_up("moved");
         f.assert_restores("--kit DIR/kit --url s3://new/nas");
     });

@@ -202,7 +202,7 @@ fn full_bucket_keeps_deleted_backups_and_says_until_when() {
         fixture.put("c");
         fixture.exceed_quota_by(2);
         fixture.bucket.take_requests();
-        fixture.cli.fails("backup run daily", "backup list --deleted");
+        fixture.cli.fails("backup run daily", "backup list --site cloud --deleted");
         fixture.cli.exits(1, "status").assert_stdout("deleted backups keep their space until");
         fixture.cli.exits(8, "repo prune cloud --grace 0s").assert_stderr("deleted backups keep their space until");
         fixture.cli.ok("policy delete daily");

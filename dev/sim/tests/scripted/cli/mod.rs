@@ -2,5 +2,6 @@
 
 mod every_command;
 mod node_names;
+mod problems;
 mod streams;
 mod terminal;

@@ -52,7 +52,7 @@ fn failing_path_does_not_stop_the_others() {
         let cat = cli.run("fs cat /a /missing /b");
         assert_eq!((cat.code, &cat.stdout[..]), (Some(1), &b"ab"[..]));
         let json = cli.run("--json fs stat /missing /b");
-        assert!(json.stderr.starts_with(r#"{"warning":{"message":"/missing: "#), "{}", json.stderr);
+        assert!(json.stderr.starts_with(r#"{"warning":{"code":"no_entry","message":"/missing: "#), "{}", json.stderr);
         assert_eq!(json.stdout.iter().filter(|&&byte| byte == b'\n').count(), 1);
 
         fs::create_dir(cluster.path("back")).unwrap();

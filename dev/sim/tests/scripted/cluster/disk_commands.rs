@@ -127,7 +127,7 @@ fn new_drive_may_have_the_mount_point_of_the_dead_one() {
         let replace = "disk replace n2 DIR/n2/volume DIR/n2/volume --detach";
         cli.fails(replace, "it is not empty");
         fs::remove_dir(dir.join("photos")).unwrap();
-        cli.fails("disk add DIR/n2/volume", "`holdfast disk replace`");
+        cli.fails("disk add DIR/n2/volume", "`holdfast disk replace NODE DISK NEW`");
         assert_eq!(disk(&cli, "n2/volume")["capacity_bytes"], 0, "that is another file system now");
 
         cli.ok(replace);
@@ -245,7 +245,7 @@ fn hold_keeps_the_old_disk_of_a_running_replacement() {
         cli.ok("disk replace n1 DIR/n1/volume DIR/n1/new --detach");
         super::holds::hold(&mut cluster);
         new.set_timing(Timing::SSD);
-        eventually("the job to wait", || cli.ok("job show disk-replace-1").contains("`holdfast cluster holds`"));
+        eventually("the job to wait", || cli.ok("job show disk-replace-1").contains("waiting for a hold"));
         sleep(Duration::from_secs(10));
         assert_eq!(disk(&cli, "n1/volume")["state"], "retiring");
         super::rollbacks::release(&cli, "metadata_repaired");

@@ -236,7 +236,7 @@ fn scrub_finds_a_corrupt_shard_that_makes_the_others_essential(cluster: &mut Clu
         })
         .unwrap();
     };
-    refuses("node maintenance", "unreadable until repaired");
+    refuses("node maintenance", "unreadable until their data is repaired");
     cluster.node(essential).kill().unwrap();
     refuses("node remove", "an essential shard");
     cluster.node(essential).start().unwrap();

@@ -176,7 +176,7 @@ fn bad_sole_replica_on_a_replaced_disk_is_reported_and_can_be_given_up() {
         fs::create_dir(cluster.path("n1/new")).unwrap();
         cli.ok("disk replace n1 DIR/n1/volume DIR/n1/new --detach");
         eventually("the alert", || cli.run("status").to_string().contains("blocks_lost"));
-        eventually("the job to say so", || cli.ok("job list").contains("holdfast fs damaged"));
+        eventually("the job to say so", || cli.ok("job list").contains("held up by bad blocks"));
         assert_eq!(cli.run_json("fs damaged --accept-loss").last_row()["given_up_blocks"], 1);
         eventually("the old disk to be removed", || cli.rows("disk list").len() == 1);
         assert!(cli.bytes("fs cat /good") == good);

@@ -134,7 +134,7 @@ fn survivor_continues_alone_and_fences_the_former_members() {
         let status = wait_for("the alert about the site", Duration::from_mins(3), fenced).unwrap();
         assert!(status.contains("adopted with newer metadata") && !status.contains("Another cluster"), "{status}");
         cluster.node(1).start_with(&[option]).unwrap();
-        [2, 3].into_iter().for_each(|node| until_error(&cluster.cli(node), "and join again"));
+        [2, 3].into_iter().for_each(|node| until_error(&cluster.cli(node), "`holdfast cluster join TOKEN`"));
 
         for node in [4, 5] {
             let token = shell(&context, &join[..1]);
@@ -300,7 +300,7 @@ fn cluster_forms_again_after_all_addresses_changed() {
 fn fits(cli: &Cli, directory: &str, name: &str) -> bool {
     write_random(&cli.dir().join(name), 2 << 20);
     let put = cli.run(&format!("fs put DIR/{name} {directory}/{name}"));
-    assert!(put.code == Some(0) || put.stderr.contains("volumes are full: see `holdfast fs df`"), "{}", put.stderr);
+    assert!(put.code == Some(0) || put.stderr.contains("`holdfast fs df`"), "{}", put.stderr);
     put.code == Some(0)
 }
 

@@ -88,7 +88,7 @@ fn second_survivor_brings_the_blocks_that_a_forced_cluster_lacks() {
         eventually("the forced cluster", || survivor.try_ok("fs ls /").is_ok());
         until_status(&survivor, "blocks to be reported as lost", |status, _| status["health"] == "unavailable");
         start(&mut cluster, &[2]);
-        until_error(&cluster.cli(2), "restart holdfastd and join again");
+        until_error(&cluster.cli(2), "restart holdfastd and join it again");
         stop(&mut cluster, &[2]);
         start(&mut cluster, &[2]);
         join_again(&cluster, 2);

@@ -477,7 +477,7 @@ fn overwrite_replaces_only_what_differs_and_can_be_undone() {
         );
         cli.all_ok(&["fs rm /tree/t/huge", "fs sync --delete DIR/tree /tree"]);
         let unchanged = identity(&cluster, "/tree/t/many/1");
-        cli.fails("restore --kit DIR/kit --path /tree --to-cluster /tree", "use --overwrite");
+        cli.fails("restore --kit DIR/kit --path /tree --to-cluster /tree", "Use `--overwrite`");
 
         let planned = cli.ok(&format!("{OVERWRITE} --dry-run"));
         for line in ["+ /tree/t/gone/below/file", "M /tree/t/huge", "M /tree/t/mode", "M /tree/t/link"] {

@@ -55,7 +55,7 @@ fn rehearse(old: &Cli) {
     assert_eq!(rehearsal.json("cluster recover --kit DIR/kit --no-adopt")["generation"], Value::Null);
     assert_eq!(listing(&rehearsal, "/"), listing(old, "/"));
     assert_eq!(rehearsal.json("policy show home")["paused"], true);
-    rehearsal.fails("backup run home", "--no-adopt");
+    rehearsal.fails("backup run home", "recovered without adopting it");
     rehearsal.finds("site test cloud", "read-only");
     rehearsal.fails("repo prune cloud --grace 0", "read-only");
     assert!(contents(&old.dir().join("bucket")) == before, "the rehearsal changed the repository");

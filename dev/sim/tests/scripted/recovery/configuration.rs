@@ -169,7 +169,9 @@ fn everything_configured_comes_back_and_existing_certificates_work() {
 
         let mut recovered = replacement(address, &share);
         let new = recovered.cli(1).in_dir(&dir);
-        clients.exits(DENIED, &as_user("laptop", "fs cat /note")).assert_stderr("run `holdfast cluster recover`");
+        clients
+            .exits(DENIED, &as_user("laptop", "fs cat /note"))
+            .assert_stderr("`holdfast cluster recover --kit FILE`");
         let warnings = new.json("cluster recover --kit DIR/kit")["warnings"].clone();
         assert_eq!(new.json("pool show default")["blocks"], 0, "the rule comes before the data");
         assert!(warnings.as_array().unwrap().len() == 1 && warnings.to_string().contains("n2"), "{warnings}");

@@ -70,7 +70,7 @@ fn repeated_recovery_fetches_what_is_missing_and_undoes_no_change() {
         let cluster = Cluster::formed(1).unwrap();
         let new = cluster.cli(1).in_dir(old.dir());
         new.exits(7, "cluster recover --kit DIR/kit");
-        new.finds("status", "repeat `holdfast cluster recover`");
+        new.finds("status", "`holdfast cluster recover --kit FILE`");
         new.fails("cluster recover --kit DIR/kit --no-adopt", "the same --at");
         assert_eq!(new.json("policy show p")["paused"], false);
         new.all_ok(&["fs rm /d/sub/intact", "fs rm /other", "fs mv /d/sub /d/moved"]);
@@ -148,7 +148,7 @@ fn backup_of_an_incomplete_tree_says_so_in_every_further_cluster() {
         let advice = "restore --kit KIT --backup 1 --path PATH --to-cluster PATH";
         for (cli, backups) in [(&second, 3), (&third, 4)] {
             cli.fails("cluster recover --kit DIR/kit", advice);
-            assert!(!cli.finds("status", advice).text().contains("repeat `holdfast cluster recover`"));
+            assert!(!cli.finds("status", advice).text().contains("`holdfast cluster recover --kit FILE`"));
             assert_eq!(retained(cli), backups, "the only backup with the file has expired");
         }
         third.exits(0, "restore --kit DIR/kit DIR/incomplete").assert_stderr("--backup 1");
@@ -188,7 +188,7 @@ fn repeated_recovery_keeps_both_versions_of_a_recreated_file() {
         new.exits(0, "cluster recover --kit DIR/kit").assert_stderr("/d/sub/file.recovered-");
         let versions = ["block", "file"].map(|name| fs::read(old.dir().join(name)).unwrap());
         assert!(contents(&new.download("fs get -r /d")).into_values().eq(versions));
-        incomplete.assert_stderr("repeat `holdfast cluster recover`");
+        incomplete.assert_stderr("`holdfast cluster recover --kit FILE`");
         new.ok("repo prune cloud");
         assert_eq!(new.rows("backup list --policy p").len(), 2, "no later backup has the file yet");
     });

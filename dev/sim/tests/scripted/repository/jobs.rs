@@ -182,7 +182,7 @@ fn rebuild_fails_when_its_keys_are_lost_with_the_node() {
 
         fixture.cluster.node(1).kill().unwrap();
         fixture.cluster.node(1).start().unwrap();
-        fixture.cli.exits(4, "job wait rebuild-1").assert_stderr("run `holdfast site rebuild` again");
+        fixture.cli.exits(4, "job wait rebuild-1").assert_stderr("start the rebuild again");
         fixture.cli.finds("status", "rebuild of cloud failed");
     });
 }

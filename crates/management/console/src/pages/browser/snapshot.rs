@@ -212,7 +212,7 @@ fn outcome(page: &Page, report: &RollbackJob, fields: &Fields) -> Markup {
         }
         @if report.failed > 0 {
             (ui::alert(Tone::Bad, format!("{} could not be rolled back.", format::plural(report.failed, "path", "paths"))))
-            @for failure in &report.failures { p { (ui::name(failure.as_bytes())) } }
+            @for failure in &report.failures { div { (problem::note(page, failure)) } }
         }
         p { (ui::name(&changes.path)) ": " (changes.added) " added, " (changes.modified) " modified, " (changes.removed) " removed." }
         @if !changes.listed.is_empty() {

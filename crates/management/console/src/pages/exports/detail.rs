@@ -131,7 +131,10 @@ fn mounts(page: &Page, export: &v1::Export, commands: &MountCommands) -> [(&'sta
             span.muted { "off" }
         }
         @if !export.smb_problem.is_empty() { (ui::alert(Tone::Warn, ui::message(&export.smb_problem))) }
-        @if !export.smb_warning.is_empty() { (ui::alert(Tone::Warn, ui::message(&export.smb_warning))) }
+        @if !export.smb_warning.is_empty() {
+            @let remedies = Vec::from_iter(export.smb_remedies.iter().map(types::problem::Remedy::from));
+            (ui::alert(Tone::Warn, html! { (ui::message(&export.smb_warning)) (crate::problem::remedies(None, &remedies)) }))
+        }
     };
     [("SMB", smb), ("NFS", nfs), ("FUSE", fuse)]
 }

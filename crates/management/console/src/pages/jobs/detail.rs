@@ -10,7 +10,7 @@ use wire::{InvalidMessage, JobName, v1};
 use super::{duration, elapsed, rate};
 use crate::pages::inventory::Inventory;
 use crate::ui::{self, Tone};
-use crate::{Page, PageResult};
+use crate::{Page, PageResult, problem};
 
 pub async fn show(page: Page, id: u64) -> PageResult {
     let name = JobName::backup(JobId(id)).to_string();
@@ -20,7 +20,7 @@ pub async fn show(page: Page, id: u64) -> PageResult {
     let cluster = page.api().cluster().status(v1::ClusterStatusRequest {}).await?.into_inner();
     let seconds = elapsed(&job, page.now());
     let body = html! {
-        (problems(&job))
+        (problems(&page, &job))
         (totals(&job, seconds))
         @if !job.is_finished() { (ui::card("Progress", progress(&page, &job))) }
         (ui::card("Workers", workers(&job, &cluster.nodes, seconds)))
@@ -29,11 +29,11 @@ pub async fn show(page: Page, id: u64) -> PageResult {
     Ok(page.render(&format!("Job {id}"), html! { div #job data-live[!job.is_finished()] { (body) } }))
 }
 
-fn problems(job: &Job) -> Markup {
+fn problems(page: &Page, job: &Job) -> Markup {
     let unreadable = format::plural(job.totals.files_unreadable, "file", "files");
     html! {
         @if let JobPhase::Failed(reason) = &job.phase {
-            (ui::alert(Tone::Bad, html! { strong { "The job failed and made no backup: " } (ui::message(reason)) }))
+            (ui::alert(Tone::Bad, html! { strong { "The job failed and made no backup: " } (problem::note(page, reason.clone())) }))
         }
         @if job.is_partial() {
             (ui::alert(Tone::Bad, html! {
@@ -43,7 +43,7 @@ fn problems(job: &Job) -> Markup {
             }))
         }
         @if !job.totals.warnings.is_empty() {
-            (ui::alert(Tone::Warn, html! { @for warning in &job.totals.warnings { div { (ui::message(warning)) } } }))
+            (ui::alert(Tone::Warn, html! { @for warning in &job.totals.warnings { div { (problem::note(page, warning.clone())) } } }))
         }
     }
 }

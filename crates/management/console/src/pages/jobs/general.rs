@@ -53,18 +53,18 @@ pub async fn show(page: Page, name: &JobName) -> PageResult {
     let body = html! {
         (verdict(&page, &job, &restore))
         (recovery_notes(&page, &restore))
-        @for warning in &restore.warnings { (ui::alert(Tone::Warn, ui::message(warning))) }
+        @for warning in &restore.warnings { (ui::alert(Tone::Warn, problem::note(&page, warning))) }
         section.card { (facts(&job, &restore)) (buttons(&page, &job, &restore)) }
         @if !job.problems.is_empty() { (problems(&page, &job)) }
-        @if !restore.failures.is_empty() { (ui::card("Not restored", notes(&page, &restore.failures, restore.failed))) }
-        (rollback_notes(&page, &rollback))
+        @if !restore.failures.is_empty() { (ui::card("Not restored", notes(&restore.failures, restore.failed))) }
+        (rollback_notes(&rollback))
     };
     Ok(page.render(&format!("Job {name}"), if job.has_ended() { body } else { ui::live("job", body) }))
 }
 
 fn problems(page: &Page, job: &v1::Job) -> Markup {
     let body = html! {
-        @for problem in &job.problems { p { (ui::message(problem)) } }
+        @for note in &job.problems { div { (problem::note(page, note)) } }
         @if job.has_ended() && page.may("Jobs/Dismiss") {
             (page.button(&format!("/jobs/{}/dismiss", job.name), "Dismiss", None))
         }
@@ -106,8 +106,9 @@ fn verdict(page: &Page, job: &v1::Job, restore: &RestoreJob) -> Markup {
         JobState::Partial => ui::alert(Tone::Warn, html! { "The job had to leave something out." (hint) }),
         JobState::Failed => ui::alert(Tone::Bad, html! { "The job failed: " (error) }),
         JobState::Cancelled => ui::alert(Tone::Warn, "The job was cancelled. What it had done remains."),
-        _ if restore.problem.is_empty() => Markup::default(),
-        _ => ui::alert(Tone::Warn, html! { "Retrying: " (ui::message(&restore.problem)) }),
+        _ => html! {
+            @if let Some(note) = &restore.problem { (ui::alert(Tone::Warn, html! { "Retrying: " (problem::note(page, note)) })) }
+        },
     }
 }
 
@@ -178,7 +179,7 @@ const fn restored_path(job: &RestoreJob) -> Option<&v1::RestorePath> {
 /// Shows what an undo has left, and the settings that came back with their directories.
 pub fn rollback_notes(page: &Page, report: &RollbackJob) -> Markup {
     html! {
-        @if !report.permission_notes.is_empty() { (ui::card("Permissions", notes(page, &report.permission_notes, 0))) }
+        @if !report.permission_notes.is_empty() { (ui::card("Permissions", notes(&report.permission_notes, 0))) }
         @if report.left > 0 { (ui::card("Left as they are", lines(&report.left_paths, report.left))) }
         @if !report.reattached.is_empty() { (ui::card("Restored settings", lines(&report.reattached, 0))) }
     }
@@ -198,10 +199,10 @@ fn paragraphs(listed: &[Markup], total: u64) -> Markup {
 }
 
 /// Like [`lines`], followed by each of their remedies once.
-fn notes(page: &Page, listed: &[v1::Problem], total: u64) -> Markup {
-    let listed: Vec<_> = listed.iter().map(Problem::from).collect();
-    let texts: Vec<_> = listed.iter().map(|note| problem::text(&note.text)).collect();
-    html! { (paragraphs(&texts, total)) (problem::remedies(Some(page), &Problem::join(listed, "").remedies)) }
+fn notes(listed: &[v1::Problem], total: u64) -> Markup {
+    let sentences = Vec::from_iter(listed.iter().map(ToString::to_string));
+    let all = Problem::join(listed.iter().map(Problem::from), "");
+    html! { (lines(&sentences, total)) (problem::remedies(None, &all.remedies)) }
 }
 
 fn origin(job: &RestoreJob) -> Markup {

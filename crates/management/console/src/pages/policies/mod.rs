@@ -55,7 +55,7 @@ async fn list(page: Page) -> PageResult {
         .styled("Next run", "nowrap", |(_, status)| ui::ago_or(page.now(), status.next_run, "none"))
         .styled("", "nowrap", |(policy, status)| run_button(&page, policy, status));
     let body = html! {
-        @for status in &statuses { (problems(status)) }
+        @for status in &statuses { (problems(&page, status)) }
         @if statuses.is_empty() {
             (ui::empty("No policies yet", html! {
                 p { "Nothing is backed up until a policy says what, where to and when." }
@@ -77,7 +77,7 @@ async fn show(page: Page, Path(id): Path<u64>) -> PageResult {
     let status = statuses.into_iter().find(|status| status.name == policy.spec.name).unwrap_or_default();
     let exact = |time: Option<v1::Timestamp>| html! { @if let Some(time) = time { (ui::time(time.seconds)) } };
     let live = html! {
-        (problems(&status))
+        (problems(&page, &status))
         div.stats {
             (ui::stat("State", ui::states(&status), ""))
             (ui::stat("Last success", ui::ago_or(page.now(), status.last_success, "never"), exact(status.last_success)))
@@ -97,8 +97,8 @@ async fn show(page: Page, Path(id): Path<u64>) -> PageResult {
     Ok(page.render_with(&format!("Policy {}", name(policy)), actions(&page, policy), body))
 }
 
-fn problems(status: &v1::ScheduleStatus) -> Markup {
-    let line = |message: &str| html! { strong { (ui::name(status.name.as_bytes())) } ": " (ui::message(message)) };
+fn problems(page: &Page, status: &v1::ScheduleStatus) -> Markup {
+    let line = |note: &v1::Problem| html! { strong { (ui::name(status.name.as_bytes())) } ": " (crate::problem::note(page, note)) };
     html! {
         @if let Some(problem) = &status.problem { (ui::alert(Tone::Bad, line(problem))) }
         @for warning in &status.warnings { (ui::alert(Tone::Warn, line(warning))) }

@@ -42,12 +42,12 @@ async fn render(page: &Page, fields: &Fields) -> PageResult {
     let body = html! {
         @for (site, status) in &sites {
             @let obstacle = obstacle(site).map(|(_, obstacle)| problem::note(page, obstacle));
-            @for line in obstacle.into_iter().chain(status.problems.iter().map(|problem| ui::message(problem))) {
+            @for line in obstacle.into_iter().chain(status.problems.iter().map(|note| problem::note(page, note))) {
                 (ui::alert(Tone::Bad, html! { strong { (inventory.site_name(site.id)) } ": " (line) }))
             }
         }
         (ui::table_or(&headings, rows, ui::empty("No sites yet", "A site is a bucket or directory that stores backups.")))
-        @for note in sites.iter().flat_map(|(_, status)| status.notes()) { p.muted { (ui::message(&note)) } }
+        @for note in sites.iter().flat_map(|(_, status)| status.notes()) { div.muted { (problem::note(page, note)) } }
     };
     Ok(fields.respond(page.render("Sites", html! { (ui::live("sites", body)) (add::card(page, fields)) })))
 }

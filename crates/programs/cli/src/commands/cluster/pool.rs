@@ -282,7 +282,7 @@ pub fn print_scrub(job: &v1::Job, report: &v1::ScrubReport, output: &mut Output)
         return Ok(());
     }
     let outcome = format!("could not verify everything on {}", incomplete.join(", "));
-    Err(CliError::Job { job: job.name.clone(), outcome, kind: ErrorKind::Unavailable })
+    Err(CliError::Job { job: job.name.clone(), outcome: outcome.into(), kind: ErrorKind::Unavailable })
 }
 
 fn scrub_remainder(report: &v1::ScrubReport) -> String {

@@ -206,7 +206,7 @@ async fn warn_about_contents(repository: &Repository, backup: &BackupInfo, outpu
     let (omissions, age, others) =
         futures::join!(repository.omissions(backup), age, unfinished_warnings(repository, Some(backup)));
     for warning in omissions.unwrap_or_default().iter().map(repo::Omission::warning).chain(age).chain(others) {
-        output.warn(warning);
+        output.warn_of(warning);
     }
 }
 

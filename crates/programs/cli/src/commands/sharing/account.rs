@@ -123,7 +123,7 @@ pub async fn passwd(request: v1::SetPasswordRequest, client: &Client, output: &m
 /// Blocks or unblocks a user.
 pub async fn block(name: &str, blocked: bool, client: &Client, output: &mut Output) -> Result<()> {
     for warning in client.block_user(name, blocked).await? {
-        output.warn(printable(warning.as_bytes()));
+        output.warn_of(warning);
     }
     let line = match blocked {
         true => format!("blocked user {name} from all files and any role, until `holdfast user unblock`"),

@@ -321,6 +321,8 @@ async fn show(name: String, client: &Client, invocation: &mut Invocation) -> Res
     lines.extend(changed.filter_map(|setting| Some(setting.remark?.replace("{}", &(setting.text)(&settings)))));
     if !export.smb_warning.is_empty() {
         lines.push(format!("Warning: {}.", export.smb_warning));
+        let remedies = export.smb_remedies.iter().map(types::problem::Remedy::from);
+        lines.extend(remedies.map(|remedy| format!("  {}", remedy.for_shell())));
     }
     if !export.nfs {
         lines.push("NFS clients are not admitted: see `holdfast export update --nfs`.".to_owned());
@@ -379,6 +381,7 @@ fn value(export: &v1::Export) -> Result<Value> {
         "smb_node": text::non_empty(&export.smb_node),
         "smb_problem": text::non_empty(&export.smb_problem),
         "smb_warning": text::non_empty(&export.smb_warning),
+        "smb_remedies": export.smb_remedies,
         "blocked": export.blocked,
         "allow": export.allow,
         "has_access_list": export.has_access_list,

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use tonic::{Request, Response};
 use types::FloatingAddress;
+use types::problem::Remedy;
 use wire::v1::addresses_server::Addresses;
 use wire::{Failure, RpcResult, v1};
 
@@ -61,5 +62,5 @@ impl AdminService {
 /// Parses an address with or without its prefix length.
 fn parse_ip(address: &str) -> Result<IpAddr, Failure> {
     let ip = address.split('/').next().unwrap_or_default().parse();
-    ip.map_err(|_| invalid_setting("expected an IP address from `holdfast address list`"))
+    ip.map_err(|_| invalid_setting("expected a floating IP address").remedy(Remedy::list_addresses()))
 }

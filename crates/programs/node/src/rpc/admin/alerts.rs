@@ -28,7 +28,8 @@ impl Alerts for AdminService {
             }
             code if code == losses => mount_losses::dismiss(&*state, principal).await,
             _ => {
-                let others = "the other alerts end with their cause, `job dismiss` or `cluster holds --release`";
+                let others =
+                    "the other alerts end with their cause, or when their job is dismissed or their hold released";
                 let message = format!("only {ransomware} and {losses} can be dismissed: {others}");
                 return Err(invalid_setting(message).into());
             }

@@ -5,6 +5,7 @@ use cluster::ClusterError;
 use cluster::pki::rotation::Rotation;
 use cluster::status::{Scope, cluster_status};
 use tonic::{Request, Response};
+use types::problem::Remedy;
 use types::{ErrorKind, Operation, Timestamp};
 use wire::v1::cluster_server::Cluster;
 use wire::{ErrorCode, Failure, RpcResult, v1};
@@ -64,11 +65,11 @@ impl Cluster for AdminService {
             Ok::<_, ClusterError>(is_far.then_some(ahead))
         };
         if let Some(ahead) = member.state.read(is_far_ahead).await? {
-            let reason = format!(
-                "there is no clock jump to accept, and cluster time is {ahead} s ahead of the given time: if that is \
-                 the current time, set cluster time back with --rewind"
-            );
-            return Err(Failure::new(ErrorKind::Conflict, ErrorCode::TimeAhead, reason).into());
+            let reason =
+                format!("there is no clock jump to accept, and cluster time is {ahead} s ahead of the given time");
+            return Err(Failure::new(ErrorKind::Conflict, ErrorCode::TimeAhead, reason)
+                .remedy(Remedy::rewind_cluster_time())
+                .into());
         }
         member.state.propose_for(principal, Operation::AcceptTime { shown }).await?;
         let state_time = member.state.read(|view| Ok::<_, ClusterError>(view.state_time())).await?;

@@ -1,6 +1,7 @@
 //! The `Diagnosis` service: determines the rank that a member or a candidate qualifies for.
 
 use tonic::{Request, Response};
+use types::problem::Remedy;
 use types::{ErrorKind, NodeId, OperationError};
 use wire::v1::diagnosis_server::Diagnosis;
 use wire::{ErrorCode, Failure, RpcResult, peer, v1};
@@ -37,6 +38,7 @@ fn suggest_token(failure: Failure) -> Failure {
     if failure.code != ErrorCode::NoCluster {
         return failure;
     }
-    let text = "this node does not belong to a cluster yet: pass --token with a token from `holdfast cluster token`";
+    let text = "this node does not belong to a cluster yet";
     Failure::new(ErrorKind::Conflict, ErrorCode::NoCluster, text)
+        .with_remedies([Remedy::create_join_token(), Remedy::give_join_token()])
 }

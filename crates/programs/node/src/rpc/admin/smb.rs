@@ -2,6 +2,7 @@
 
 use tonic::{Request, Response};
 use types::ErrorKind;
+use types::problem::Remedy;
 use wire::v1::smb_server::Smb;
 use wire::{ErrorCode, Failure, RpcResult, v1};
 
@@ -13,8 +14,10 @@ impl Smb for AdminService {
         self.reject_in_test().await?;
         // Samba, which runs as root, would connect to any host that the caller names, and trust it.
         if self.daemon.config.confinement.of_caller(&request).is_some() {
-            let message = "a remote admin may not join a domain: run the command on a node with --socket";
-            return Err(Failure::new(ErrorKind::Denied, ErrorCode::Confined, message).into());
+            let message = "a remote admin may not join a domain";
+            return Err(Failure::new(ErrorKind::Denied, ErrorCode::Confined, message)
+                .remedy(Remedy::use_node_socket())
+                .into());
         }
         let principal = principal(&request)?;
         let member = std::sync::Arc::clone(self.daemon.member()?);

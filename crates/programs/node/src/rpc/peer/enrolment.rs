@@ -12,6 +12,7 @@ use cluster::{ClusterError, format_level};
 use namespace::View;
 use runtime::blocking;
 use tonic::{Request, Response};
+use types::problem::Remedy;
 use types::{Condition, ErrorKind, Labels, NewNode, Principal, RecordUpdate, Timestamp, User, VolumeId};
 use wire::peer::enrolment_server::Enrolment;
 use wire::{ErrorCode, Failure, InvalidMessage, RpcResult, peer, v1};
@@ -171,8 +172,8 @@ async fn refuse_outdated(member: &Member, invitation: &Invitation) -> Result<(),
 }
 
 fn rejected(reason: &str) -> ClusterError {
-    let message = format!("{reason}: create a new token with `holdfast cluster token`");
-    Failure::new(ErrorKind::Denied, ErrorCode::TokenRejected, message).into()
+    let message = format!("{reason}: create a new token");
+    Failure::new(ErrorKind::Denied, ErrorCode::TokenRejected, message).remedy(Remedy::create_join_token()).into()
 }
 
 async fn redeem(member: &Arc<Member>, request: &peer::JoinRequest) -> Result<KeyFingerprint> {

@@ -1,14 +1,14 @@
 //! Coordinator errors.
 
 use control::StateError;
-use control::hold::Cause;
 use namespace::{Failure, StoreError};
 use repo::RepoError;
 use site::SiteError;
 use thiserror::Error;
-use types::{Epoch, ErrorKind, RepositoryId, SiteId};
+use types::problem::{Problem, Remedy, Span};
+use types::{Epoch, ErrorKind, RepositoryId, SiteId, text};
+use wire::ErrorCode;
 
-use super::failover::SiteProblem;
 use crate::plan::{PlanError, UnitName};
 use crate::sites::OpenError;
 
@@ -38,11 +38,8 @@ pub enum CoordinatorError {
     #[error(transparent)]
     Open(#[from] OpenError),
     /// No live node can use the site.
-    #[error(
-        "no live node can use site {site:?} (repository {repository}): {}; {advice}, and run the backup again",
-        problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
-    )]
-    SiteUnusable { site: String, repository: RepositoryId, problems: Vec<SiteProblem>, advice: &'static str },
+    #[error("{}", self.explain())]
+    SiteUnusable { site: String, repository: RepositoryId, problems: Box<Problem> },
     /// The site would not be an independent copy (docs/protocols/protection-backups.md#independent-copies).
     #[error("site {site:?} refuses the backup, because its storage system already holds {holds}; use another site")]
     SameStorage {
@@ -54,20 +51,14 @@ pub enum CoordinatorError {
     #[error("no node has the keys for site {site}: adopt its repository with a recovery kit to resume backups")]
     NoKeysAnywhere { site: SiteId },
     /// Workers failed repeatedly on one unit.
-    #[error("work unit {unit} failed repeatedly: {reason}")]
-    UnitFailed { unit: UnitName, reason: String },
+    #[error("{}", self.explain())]
+    UnitFailed { unit: UnitName, reason: Box<Problem> },
     /// More data is unreadable than a partial backup can list.
-    #[error(
-        "{extents} extents of {files} files have no reachable intact replica, too many for a partial backup: bring \
-         offline nodes back (see `holdfast cluster status`), or exclude the files"
-    )]
+    #[error("{}", self.explain())]
     TooMuchUnreadable { files: usize, extents: usize },
     /// The set lost most of its inodes since the last backup, which requires confirmation
     /// (docs/protocols/protection-backups.md#set-membership).
-    #[error(
-        "the set of policy {policy:?} shrank from {before} to {now} files, directories and links since its last \
-         backup: if this is intended, run `holdfast backup run {policy} --accept-shrunk`"
-    )]
+    #[error("{}", self.explain())]
     Shrunk { policy: String, before: u64, now: u64 },
     /// The newest commit at the site is corrupt and the cluster has no usable copy, so no commit can be built on it.
     #[error(
@@ -76,40 +67,25 @@ pub enum CoordinatorError {
     )]
     CorruptHead { site: String, source: RepoError },
     /// An incremental backup would depend on file data that the site no longer has.
-    #[error(
-        "data objects of backup {epoch} are missing or damaged, and this backup would depend on them: run `holdfast repo \
-         verify {site}` to upload their data again, or `holdfast backup run {policy} --full`"
-    )]
+    #[error("{}", self.explain())]
     LostObjects { site: String, epoch: Epoch, policy: String },
     /// An incremental backup would depend on a sorted run that has no intact copy.
-    #[error(
-        "both copies of {run} are damaged or missing, and this backup would depend on it: run `holdfast backup run \
-         {policy} --full`"
-    )]
+    #[error("{}", self.explain())]
     LostRun { run: String, policy: String },
     /// The newest commit at the site differs from the one recorded in Raft
     /// (docs/protocols/protection-repository.md#repository-owner).
-    #[error(
-        "the newest commit at site {site} is {found}, but this cluster expects {known}: another cluster wrote to the \
-         site, or the commit was deleted; restore the site, or give up what it lacks by running `holdfast site move \
-         --accept-older` with its own URL and options"
-    )]
+    #[error("{}", self.explain())]
     UnexpectedHead { site: String, found: String, known: String },
 }
 
 impl CoordinatorError {
-    pub(crate) fn site_unusable(site: &types::Site, problems: Vec<SiteProblem>) -> Self {
-        // Other nodes report only the text of their problem.
-        let advice = if problems.iter().all(|problem| problem.reason.contains(" is full: ")) {
-            "make room"
-        } else if problems.iter().any(|problem| problem.reason.contains(Cause::MetadataReverted.id())) {
-            "end that hold"
-        } else if site.url.starts_with("file:") {
-            "check the mount there"
-        } else {
-            "see `holdfast site update`, or move the policy with `holdfast policy update --site`"
-        };
-        Self::SiteUnusable { site: site.name.clone(), repository: site.repository, problems, advice }
+    pub(crate) fn site_unusable(site: &types::Site, problems: Vec<Problem>) -> Self {
+        let known = [ErrorCode::Held, ErrorCode::SiteFull];
+        let cause = known.into_iter().find(|code| problems.iter().any(|problem| ErrorCode::of(problem) == *code));
+        let checks = cause.is_none().then(|| [Remedy::test_site(&site.name), Remedy::move_policies()]);
+        let code = cause.unwrap_or(ErrorCode::SiteUnusable).to_string();
+        let problems = Problem { code, ..Problem::join(problems, "; ") }.with_remedies(checks.into_iter().flatten());
+        Self::SiteUnusable { site: site.name.clone(), repository: site.repository, problems: Box::new(problems) }
     }
 
     /// Returns the error's category.
@@ -151,8 +127,76 @@ impl CoordinatorError {
     }
 
     /// Describes the error for a per-node list of site problems.
-    pub(crate) fn problem(&self) -> String {
-        if let Self::Open(error) = self { error.problem() } else { self.to_string() }
+    pub(crate) fn problem(&self) -> Problem {
+        if let Self::Open(error) = self { error.problem() } else { self.explain() }
+    }
+
+    /// Returns the reason with which a job at `site` fails.
+    pub(crate) fn failure_at(&self, site: &str) -> Problem {
+        let reason = self.explain().or_code(ErrorCode::Backup);
+        let prune = (ErrorCode::of(&reason) == ErrorCode::SiteFull)
+            .then(|| [Remedy::prune_site_now(site), Remedy::list_deleted_backups(site)]);
+        reason.with_remedies(prune.into_iter().flatten())
+    }
+
+    /// Returns the error with its remedies, and with a code if it has a specific one.
+    fn explain(&self) -> Problem {
+        match self {
+            Self::Plan(error) => error.explain(),
+            Self::Repository(error) => error.explain(),
+            Self::Site(error) => error.explain(),
+            Self::Open(error) => error.explain(),
+            Self::SiteUnusable { site, repository, problems } => Problem::clone(problems).context(text!(
+                "no live node can use site {} (repository {})",
+                Span::site(site),
+                Span::value(repository)
+            )),
+            Self::UnitFailed { unit, reason } => {
+                Problem::clone(reason).context(text!("work unit {} failed repeatedly", Span::value(unit)))
+            }
+            Self::TooMuchUnreadable { files, extents } => ErrorCode::Unreadable
+                .problem(text!(
+                    "{} extents of {} files have no reachable intact replica, too many for a partial \
+             backup, so nothing was backed up: bring offline nodes back, or exclude the files",
+                    *extents,
+                    *files
+                ))
+                .with_remedies([Remedy::show_nodes(), Remedy::list_unreadable_files()]),
+            Self::Shrunk { policy, before, now } => ErrorCode::Shrunk
+                .problem(text!(
+                    "the set of policy {} shrank from {} to {} files, directories and links since its \
+             last backup, which still has them",
+                    Span::policy(policy),
+                    *before,
+                    *now
+                ))
+                .with_remedies([Remedy::restore_missing_files(), Remedy::accept_shrunk(policy)]),
+            Self::LostObjects { site, epoch, policy } => ErrorCode::Damaged
+                .problem(text!(
+                    "data objects of backup {} are missing or damaged, and this backup would depend on them",
+                    Span::value(epoch)
+                ))
+                .with_remedies([Remedy::verify_site(site), Remedy::run_full_backup(policy)]),
+            Self::LostRun { run, policy } => ErrorCode::Damaged
+                .problem(text!(
+                    "both copies of {} are damaged or missing, and this backup would depend on it",
+                    Span::value(run)
+                ))
+                .remedy(Remedy::run_full_backup(policy)),
+            Self::UnexpectedHead { site, found, known } => Problem::from(text!(
+                "the newest commit at site {} is {}, but this cluster expects {}: another cluster \
+             wrote to the site, or the commit was deleted; restore the site from a copy if you can",
+                Span::site(site),
+                Span::value(found),
+                Span::value(known)
+            ))
+            .with_remedies([Remedy::check_other_cluster(), Remedy::accept_older_site(site)]),
+            Self::Read(_)
+            | Self::State(_)
+            | Self::SameStorage { .. }
+            | Self::NoKeysAnywhere { .. }
+            | Self::CorruptHead { .. } => self.to_string().into(),
+        }
     }
 
     /// Returns whether the cluster state was unavailable. The job is unaffected, and the coordinator is restarted.

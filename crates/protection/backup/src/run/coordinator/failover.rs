@@ -12,7 +12,8 @@ use std::pin::pin;
 use control::StateError;
 use futures::{FutureExt as _, StreamExt as _, stream};
 use tracing::{debug, info, warn};
-use types::{Job, JobOperation, JobPhase, NodeId, Site};
+use types::problem::Problem;
+use types::{Job, JobOperation, JobPhase, NodeId, Site, text};
 
 use super::{CoordinatorError, Result};
 use crate::BackupContext;
@@ -108,13 +109,18 @@ async fn transfer(context: &BackupContext, job: &Job, successor: NodeId) -> Resu
 }
 
 /// The reason why one node cannot use a site.
-#[derive(Debug, derive_more::Display)]
-#[display("node {node}: {reason}")]
+#[derive(Debug)]
 pub struct SiteProblem {
     /// The node.
     pub node: NodeId,
     /// The problem that it reported.
-    pub reason: String,
+    pub reason: Problem,
+}
+
+/// Returns the error for a site that no live node can use.
+fn unusable(context: &BackupContext, site: &Site, problems: Vec<SiteProblem>) -> CoordinatorError {
+    let named = |SiteProblem { node, reason }| reason.context(text!("node {}", context.node_subject(node)));
+    CoordinatorError::site_unusable(site, problems.into_iter().map(named).collect())
 }
 
 /// Transfers a job to another node if `cause` is a site problem local to this one. The commit must not be prepared yet.
@@ -150,7 +156,7 @@ pub async fn fail_over_site(
     if !is_conclusive {
         warn!(job = %job.id, error = %cause, "waiting for other nodes to probe the site");
     }
-    Ok(is_conclusive.then(|| CoordinatorError::site_unusable(&site, problems)))
+    Ok(is_conclusive.then(|| unusable(context, &site, problems)))
 }
 
 /// Fails once the site has rejected the uploads of every live node: packing the same units again would not help.
@@ -161,15 +167,15 @@ pub async fn check_rejections(context: &BackupContext, job: &Job, rejections: Ve
     let (site, others) = site_and_others(context, job).await?;
     let mut live = others.into_iter().filter(|node| context.peers.is_alive(*node)).chain([context.node]);
     if live.all(|node| rejections.iter().any(|rejection| rejection.node == node)) {
-        return Err(CoordinatorError::site_unusable(&site, rejections));
+        return Err(unusable(context, &site, rejections));
     }
     Ok(())
 }
 
 /// Returns why a node cannot coordinate a job for the site, or `None` if it can.
-async fn probe_node(context: &BackupContext, node: NodeId, site: &Site) -> Result<Option<String>, PeerError> {
+async fn probe_node(context: &BackupContext, node: NodeId, site: &Site) -> Result<Option<Problem>, PeerError> {
     if !context.peers.has_keys(node, site.clone()).await? {
-        return Ok(Some("no keys for the repository".to_owned()));
+        return Ok(Some("no keys for the repository".into()));
     }
     context.peers.site_problem(node, site.clone()).await
 }
@@ -215,7 +221,8 @@ pub async fn handle_start_failure(context: &BackupContext, job: &Job, error: Coo
         return fail_over_commit(context, job, error).await;
     }
     let Some(error) = fail_over_site(context, job, error).await? else { return Ok(()) };
-    let fail = JobOperation::Fail { job: job.id, fence: job.fence, reason: error.to_string() };
+    let (site, _) = site_and_others(context, job).await?;
+    let fail = JobOperation::Fail { job: job.id, fence: job.fence, reason: error.failure_at(&site.name) };
     context.state.propose(fail).await?;
     Err(error)
 }

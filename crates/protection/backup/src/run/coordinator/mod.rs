@@ -22,9 +22,11 @@ use control::CancelOnDrop;
 use repo::{Writer, WriterKeys};
 use site::Site;
 use tracing::{error, info};
+use types::problem::{Remedy, Span};
 use types::{
-    FileKind, Job, JobId, JobOperation, JobPhase, JobTotals, Lin, ObjectReport, Outcome, PolicyTarget, Shrinkage,
+    FileKind, Job, JobId, JobOperation, JobPhase, JobTotals, Lin, ObjectReport, Outcome, PolicyTarget, Shrinkage, text,
 };
+use wire::ErrorCode;
 
 use crate::plan::{PlanError, Planner, UnitSpool, path_of, resolve_roots};
 use crate::sites::{OpenRepository, Repositories, SiteSpace};
@@ -129,7 +131,8 @@ impl Coordinator {
         if let CoordinatorError::Repository(repo::RepoError::Fenced { .. }) = cause {
             crate::sites::promotion::check_owner(&self.context, &self.options, job.site).await;
             error!(job = %job.id, error = %cause, "backup failed");
-            let abandon = JobOperation::Abandon { job: job.id, fence: job.fence, reason: cause.to_string() };
+            let abandon =
+                JobOperation::Abandon { job: job.id, fence: job.fence, reason: cause.failure_at(&self.record.name) };
             return self.propose(job, abandon).await.map(Some);
         }
         if matches!(now.phase, JobPhase::Committing(_)) {
@@ -137,7 +140,7 @@ impl Coordinator {
         }
         let Some(cause) = fail_over_site(&self.context, &now, cause).await? else { return Ok(None) };
         error!(job = %job.id, error = %cause, "backup failed");
-        let reason = cause.to_string();
+        let reason = cause.failure_at(&self.record.name);
         self.propose(job, JobOperation::Fail { job: job.id, fence: job.fence, reason }).await.map(Some)
     }
 
@@ -158,7 +161,7 @@ impl Coordinator {
         let dispatcher = Arc::new(Dispatcher::new(self.context.clone(), job, spool.reader(), &reported));
         warnings.for_each(|warning| dispatcher.warn(warning));
         if job.first_snapshot.is_some() && self.outline(job).await?.circumstances.is_manual {
-            dispatcher.warn(FRESH_SNAPSHOT_WARNING.to_owned());
+            dispatcher.warn(ErrorCode::Warning.problem(FRESH_SNAPSHOT_WARNING));
         }
         let _registration = self.dispatchers.register(Arc::clone(&dispatcher));
         let plan = self.plan(job, Arc::clone(&dispatcher), spool);
@@ -189,11 +192,15 @@ impl Coordinator {
             let view = view.at(job.snapshot)?;
             for (path, root) in job.definition.paths.iter().zip(resolve_roots(&view, &job.definition.paths)?) {
                 if view.attributes(root.lin)?.kind == FileKind::Symlink {
-                    totals.warn(format!("{path} is a symbolic link: the link is backed up, not its target"));
+                    totals.warn(ErrorCode::Warning.problem(text!(
+                        "{} is a symbolic link: the link is backed up, not its target",
+                        Span::path(path)
+                    )));
                 }
             }
             for lin in files.into_iter().take(JobTotals::WARNINGS_MAX) {
-                totals.warn(format!("cannot read {}: no intact replica is reachable", path_of(&view, lin)?));
+                let text = text!("cannot read {}: no intact replica is reachable", Span::path(path_of(&view, lin)?));
+                totals.warn(ErrorCode::Unreadable.problem(text).remedy(Remedy::list_unreadable_files()));
             }
             Ok(totals)
         })
@@ -245,7 +252,7 @@ impl Coordinator {
                 }
             }
             if let Some((unit, reason)) = dispatcher.failing_unit() {
-                return Err(CoordinatorError::UnitFailed { unit, reason });
+                return Err(CoordinatorError::UnitFailed { unit, reason: Box::new(reason) });
             }
             if dispatcher.failures() > failures {
                 failures = dispatcher.failures();

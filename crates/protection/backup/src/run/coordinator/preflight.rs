@@ -2,7 +2,9 @@
 
 use repo::mirror::Damage;
 use repo::{Preflight, Repository};
-use types::{Job, JobPhase, TargetId};
+use types::problem::{Problem, Remedy, Span};
+use types::{Job, JobPhase, TargetId, text};
+use wire::ErrorCode;
 
 use super::{Coordinator, CoordinatorError, Result};
 use crate::sites::{SiteHistory, Verification, is_in_cluster};
@@ -43,7 +45,7 @@ impl Coordinator {
     }
 
     /// Fails if the new backup could not be restored. Otherwise returns warnings, the most serious first.
-    pub(super) async fn preflight(&self, job: &Job) -> Result<Vec<String>> {
+    pub(super) async fn preflight(&self, job: &Job) -> Result<Vec<Problem>> {
         // First, because the verification rewrites missing copies.
         repo::check_owner(&self.site, self.record.repository, self.record.generation).await?;
         let head = self.site_record().await?.state.head;
@@ -65,15 +67,22 @@ impl Coordinator {
         found.damage.sort_by_key(|damage| (damage.has_intact_copy, damage.is_repaired));
         let backups = found.inventory.backups().len();
         let size = (backups >= BACKUPS_WARNING).then(|| {
-            format!("the site holds {backups} backups and fails at about 150,000: give its policies retention rules")
+            ErrorCode::Warning.problem(text!(
+                "the site holds {} backups and fails at about 150,000: give its policies retention rules",
+                backups
+            ))
         });
-        Ok(lost.into_iter().chain(size).chain(found.damage.iter().map(warning)).collect())
+        Ok(lost
+            .into_iter()
+            .chain(size)
+            .chain(found.damage.iter().map(|damage| warning(damage, &self.record.name)))
+            .collect())
     }
 
     /// Fails if the base needs lost objects that a verification may yet heal, and has one scheduled
     /// (docs/protocols/protection-repository.md#deduplication). Other losses are a warning, because failing would only
     /// keep new data from being backed up.
-    async fn check_lost_objects(&self, job: &Job, found: &Preflight) -> Result<Option<String>> {
+    async fn check_lost_objects(&self, job: &Job, found: &Preflight) -> Result<Option<Problem>> {
         let record = Verification::read(&*self.context.state, &self.record).await?;
         let lost = match record.suspected {
             Some(_) => &found.lost_objects | &record.lost,
@@ -83,9 +92,8 @@ impl Coordinator {
         let policy = self.policy.spec.name.clone();
         if lost.is_empty() {
             let is_damaged = record.damaged_inodes.iter().any(|(set, _)| *set == job.set);
-            let warning =
-                "some unchanged files are lost from the repository and cannot be healed: see `holdfast status`";
-            return Ok(is_damaged.then(|| warning.to_owned()));
+            let warning = "some unchanged files are lost from the repository and cannot be healed";
+            return Ok(is_damaged.then(|| ErrorCode::Damaged.problem(warning).remedy(Remedy::show_status())));
         }
         let now = self.context.now();
         Verification::update(&self.context, &self.record, |record| record.suspected = record.suspected.or(Some(now)))
@@ -95,25 +103,30 @@ impl Coordinator {
             Some(object) if !damaged.current.is_empty() => {
                 Err(CoordinatorError::LostObjects { epoch: object.epoch(), site, policy })
             }
-            _ => Ok(Some(format!("data objects of other backups are lost: run `holdfast repo verify {site}`"))),
+            _ => Ok(Some(
+                ErrorCode::Damaged.problem("data objects of other backups are lost").remedy(Remedy::verify_site(site)),
+            )),
         }
     }
 
     /// Records whether the site has Object Lock, which the leader then extends. Returns a warning on failure: a backup is still
     /// worth having.
-    pub(super) async fn detect_object_lock(&self) -> Option<String> {
+    pub(super) async fn detect_object_lock(&self) -> Option<Problem> {
         match self.site.default_lock().await.map(|default| default.is_some()) {
             Ok(has_object_lock) => {
                 SiteHistory::note_object_lock(&self.context, self.record.id, has_object_lock).await;
                 None
             }
-            Err(error) => Some(format!("cannot tell whether the site has Object Lock: {error}")),
+            Err(error) => {
+                Some(error.explain().context("cannot tell whether the site has Object Lock").or_code(ErrorCode::Site))
+            }
         }
     }
 }
 
-fn warning(damage: &Damage) -> String {
+fn warning(damage: &Damage, site: &str) -> Problem {
     let is_repairable = damage.has_intact_copy && !damage.is_repaired;
-    let advice = if is_repairable { "; `holdfast repo verify` will rewrite it" } else { "" };
-    format!("repository damage: {damage}{advice}")
+    ErrorCode::Damaged
+        .problem(text!("repository damage: {}", Span::detail(damage)))
+        .with_remedies(is_repairable.then(|| Remedy::verify_site(site)))
 }

@@ -6,6 +6,7 @@
 use std::convert::Infallible;
 
 use control::{StateError, optional};
+use types::problem::Problem;
 use types::{Epoch, ErrorKind, Fence, JobId, JobPhase, NodeId};
 
 use super::Result;
@@ -75,7 +76,7 @@ impl CoordinatorClient {
     }
 
     /// Reports why the worker failed or could not start.
-    pub async fn report_failure(&self, reason: String, rejected: bool) {
+    pub async fn report_failure(&self, reason: Problem, rejected: bool) {
         let report = Report { failure: Some(reason), rejected, ..self.empty_report() };
         if let Err(error) = self.report(report).await {
             tracing::debug!(job = %self.job, error = %error, "cannot report a worker failure");

@@ -27,6 +27,7 @@ use site::SiteError;
 use thiserror::Error;
 use tokio::sync::{OnceCell, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
+use types::problem::Problem;
 use types::{ErrorKind, Incarnation, Job, ObjectReport, PolicyTarget};
 
 use crate::plan::Membership;
@@ -270,6 +271,17 @@ pub enum WorkerError {
 }
 
 impl WorkerError {
+    /// Returns the error with its remedies.
+    pub(crate) fn explain(&self) -> Problem {
+        match self {
+            Self::Set(error) => error.explain(),
+            Self::Pack(error) => error.explain(),
+            Self::Site(error) => error.explain(),
+            Self::Open(error) => error.explain(),
+            Self::Tree(_) | Self::State(_) | Self::Coordinator(_) | Self::Stopped => self.to_string().into(),
+        }
+    }
+
     /// Returns whether the site permanently rejected an upload.
     pub(crate) fn is_rejection(&self) -> bool {
         self.refusal().is_some()

@@ -18,7 +18,9 @@ use parking_lot::Mutex;
 use repo::{ObjectOptions, RepoError};
 use site::SiteError;
 use thiserror::Error;
-use types::{Epoch, ErrorKind, Job, JobId, NodeId, PolicyTarget, SiteId, Timestamp};
+use types::problem::{Problem, Remedy, Span};
+use types::{Epoch, ErrorKind, Job, JobId, NodeId, PolicyTarget, SiteId, Timestamp, text};
+use wire::ErrorCode;
 
 use crate::retention::Reason;
 use crate::sites::OpenError;
@@ -101,8 +103,8 @@ pub enum MaintenanceError {
     },
     /// A job can neither complete nor be cancelled.
     #[error(
-        "site {site:?} is full, and job backup-{job} cannot store its commit: cancel any other backups to the site and \
-         run `holdfast repo prune {site} --grace 0s`, or enlarge it"
+        "site {site:?} is full, and job backup-{job} cannot store its commit: cancel any other backups to the \
+         site, and make room there"
     )]
     CommitDoesNotFit { site: String, job: JobId },
     /// The site is full, and soft delete keeps a prune from changing that.
@@ -118,7 +120,7 @@ pub enum MaintenanceError {
     /// (docs/protocols/protection-repository.md#repository-owner).
     #[error(
         "the newest commit at site {site:?} is not the one that this cluster wrote last: another cluster wrote to the \
-         site, or the commit is damaged; run `holdfast repo check`"
+         site, or the commit is damaged"
     )]
     UnexpectedHead { site: String },
     /// The blocks of lost objects could not be uploaded or committed.
@@ -129,15 +131,15 @@ pub enum MaintenanceError {
     CannotRebuild {
         site: String,
         /// Why, and what to do.
-        reason: String,
+        reason: Problem,
     },
     /// The new place of a site is not acceptable.
     #[error("site {site:?} stays where it is: {reason}")]
-    CannotMove { site: String, reason: String },
+    CannotMove { site: String, reason: Problem },
     /// A rebuilt site lacks blocks that have no local replicas either.
     #[error(
         "site {site:?} lacks tiered blocks that no copied backup contains ({blocks}), so their files are unreadable: \
-         keep any old contents of the site, and try `holdfast fs recall / --kit FILE` with the kit of another site"
+         keep any old contents of the site"
     )]
     TieredBlocksLost {
         site: String,
@@ -145,9 +147,7 @@ pub enum MaintenanceError {
         blocks: usize,
     },
     /// The repository has no such backup.
-    #[error(
-        "site {site:?} has no backup {epoch}: `holdfast backup list` shows the retained backups, and with --deleted those that are not purged yet"
-    )]
+    #[error("site {site:?} has no backup {epoch}")]
     NoBackup { site: String, epoch: Epoch },
     /// The backup may not be deleted.
     #[error("backup {epoch} cannot be deleted ({reason}): {}", advice(*reason))]
@@ -164,14 +164,14 @@ const fn advice(reason: Reason) -> &'static str {
         Reason::Minimum => {
             "wait until it is older than keep-within; a lower value takes effect once the old one has passed"
         }
-        Reason::Held => "run `holdfast backup release` first",
+        Reason::Held => "release its hold first",
         _ => "run another backup first, or delete its policy",
     }
 }
 
 impl From<MaintenanceError> for wire::Failure {
     fn from(error: MaintenanceError) -> Self {
-        Self::new(error.kind(), wire::ErrorCode::MaintenanceFailed, error.to_string())
+        Self::explained(error.kind(), ErrorCode::MaintenanceFailed, error.explain())
     }
 }
 
@@ -182,10 +182,32 @@ impl From<MaintenanceError> for JobError {
 }
 
 impl MaintenanceError {
+    /// Returns the error with its remedies.
+    pub fn explain(&self) -> Problem {
+        let remedies = match self {
+            Self::Repository(error) => return error.explain(),
+            Self::Open(error) => return error.explain(),
+            Self::CannotRebuild { site, reason } => {
+                return reason.clone().context(text!("cannot rebuild site {}", Span::site(site)));
+            }
+            Self::CannotMove { site, reason } => {
+                return reason.clone().context(text!("site {} stays where it is", Span::site(site)));
+            }
+            Self::Heal(source) | Self::SpaceHeld { source, .. } => source.explain().remedies,
+            Self::CommitDoesNotFit { site, .. } => vec![Remedy::prune_site_now(site), Remedy::enlarge_site(site)],
+            Self::UnexpectedHead { .. } => vec![Remedy::check_other_cluster(), Remedy::check_repository()],
+            Self::TieredBlocksLost { .. } => vec![Remedy::recall_from_other_site()],
+            Self::NoBackup { site, .. } => vec![Remedy::list_backups(site), Remedy::list_deleted_backups(site)],
+            Self::Protected { epoch, reason: Reason::Held } => vec![Remedy::release_backup(epoch)],
+            _ => Vec::new(),
+        };
+        Problem::opaque(self.to_string()).with_remedies(remedies)
+    }
+
     /// Returns whether the cause is a disturbance of the cluster or a move, so that another attempt may succeed.
     pub(crate) fn is_interruption(&self) -> bool {
         if let Self::Repository(RepoError::Site(error)) | Self::Open(OpenError::Site(error)) = self {
-            return matches!(error, SiteError::Request { reason, .. } if reason == crate::sites::secrets::JUST_MOVED);
+            return matches!(error, SiteError::Request { reason, .. } if ErrorCode::of(reason) == ErrorCode::SiteMoved);
         }
         matches!(self, Self::State(StateError::Unavailable { .. }) | Self::LockLost { .. } | Self::Superseded { .. })
     }

@@ -137,11 +137,8 @@ impl ClaimedSite {
     pub fn stopping_at_hold(self, operations: &'static [Operation]) -> Self {
         let state = Arc::clone(&self.maintainer.context.state);
         let veto = move || match state.peek(|view| Hold::widest(&view)) {
-            Ok(hold) => hold.map(|hold| Veto {
-                kind: ErrorKind::Conflict,
-                reason: format!("the hold {} pauses prunes: see `holdfast cluster holds`", hold.cause.id()),
-            }),
-            Err(error) => Some(Veto { kind: ErrorKind::Unavailable, reason: error.to_string() }),
+            Ok(hold) => hold.map(|hold| Veto { kind: ErrorKind::Conflict, reason: hold.cause.pauses("prunes") }),
+            Err(error) => Some(Veto { kind: ErrorKind::Unavailable, reason: error.to_string().into() }),
         };
         let site = self.site.guarded(move |operation| if operations.contains(&operation) { veto() } else { None });
         Self { site, ..self }

@@ -114,7 +114,7 @@ impl Cluster {
     fn register(&mut self, site: types::Site) {
         for number in 0..3_u128 {
             let node = NewNode {
-                name: "node".to_owned(),
+                name: format!("n{}", number + 1),
                 address: format!("node-{number}:1"),
                 volumes: vec![VolumeId(Uuid::from_u128(100 + number))],
                 key_fingerprint: number.to_string(),
@@ -336,7 +336,7 @@ impl Cluster {
     /// Waits for a job to fail and returns the reason.
     pub async fn fail(&self, job: &Job) -> String {
         match self.wait(job, Job::is_finished).await.phase {
-            JobPhase::Failed(reason) => reason,
+            JobPhase::Failed(reason) => reason.for_shell(),
             other => panic!("{other:?}"),
         }
     }

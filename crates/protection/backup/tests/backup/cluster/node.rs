@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use repo::{NewKeys, WriterKeys};
 use site::Site;
 use tiering::{CloudTier, TierContext, TierError};
+use types::problem::Problem;
 use types::{
     Batch, BlockId, BlockLocation, ErrorKind, Extent, JobOperation, NodeId, Operation, OperationError, Outcome,
     Principal, RepositoryId, Request, Timestamp,
@@ -215,7 +216,7 @@ impl Peers for Node {
         Box::pin(async move { self.shared.handle(node).map(|_| self.shared.faults.query_keys(node)) })
     }
 
-    fn site_problem(&self, node: NodeId, site: types::Site) -> BoxFuture<'_, Result<Option<String>, PeerError>> {
+    fn site_problem(&self, node: NodeId, site: types::Site) -> BoxFuture<'_, Result<Option<Problem>, PeerError>> {
         Box::pin(async move {
             let Handle { context, options, .. } = self.reach(node)?;
             Ok(context.site_problem(&site, &options).await)

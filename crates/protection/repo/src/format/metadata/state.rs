@@ -6,7 +6,8 @@ use std::collections::BTreeSet;
 
 use runtime::Seed;
 use serde::{Deserialize, Serialize};
-use types::{Epoch, ScheduleSpec, Timestamp};
+use types::problem::{Problem, Remedy, Span};
+use types::{Epoch, ScheduleSpec, Timestamp, text};
 
 use crate::error::unless_damaged;
 use crate::format::metadata::manifest::StateReference;
@@ -32,21 +33,21 @@ pub struct Omission {
 }
 
 impl Omission {
-    /// Returns the options of `holdfast restore` that select the recovery point.
-    pub fn selector(&self) -> String {
+    /// Returns the restore that fetches the files.
+    pub fn remedy(&self) -> Remedy {
         match self.interval {
-            Some(time) => format!("--policy {} --at @{}.{:09}", self.policy, time.seconds, time.nanoseconds),
-            None => format!("--backup {}", self.backup),
+            Some(time) => Remedy::fetch_from_journal(&self.policy, crate::error::exact_time(time)),
+            None => Remedy::fetch_from_backup(self.backup),
         }
     }
 
     /// Returns the warning for someone who restores from a backup that has this omission.
-    pub fn warning(&self) -> String {
-        format!(
-            "this backup may lack files that an earlier restore had left out: restore those from {} with {}",
-            self.site,
-            self.selector()
+    pub fn warning(&self) -> Problem {
+        text!(
+            "this backup may lack files that an earlier restore had left out; they are at {}",
+            Span::address(&self.site)
         )
+        .remedy(self.remedy())
     }
 }
 

@@ -5,6 +5,7 @@
 
 use roles::{Event, Promotion, Refusal, Role, Takeover};
 use serde::{Deserialize, Serialize};
+use types::problem::Problem;
 use types::{ClusterId, CommitTicket, Generation, Revision};
 use wire::JobName;
 
@@ -114,7 +115,7 @@ pub enum End {
 /// Why a job has failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cause {
-    pub reason: String,
+    pub reason: Problem,
     pub is_over_quota: bool,
 }
 
@@ -422,7 +423,7 @@ impl Job {
         let Some(source) = source else { return self.transition(|_| Some(End::Failed(cause))) };
         source.is_skipped = true;
         let what = format!("backup {} of policy {:?}", source.epoch, source.policy);
-        self.queue.report.fail(&what, PathFailure::Damaged(cause.reason));
+        self.queue.report.fail(&what, PathFailure::Damaged(cause.reason.to_string()));
         self.advance();
     }
 

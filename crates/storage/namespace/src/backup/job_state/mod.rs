@@ -2,6 +2,7 @@
 //!
 //! Effects on snapshots are returned as an ordered list of [`SnapshotStep`]s.
 
+use types::problem::Problem;
 use types::{
     CommitPart, CommitTicket, Epoch, Fence, Job, JobId, JobPhase, JobStep, JobTotals, NodeId, OperationError,
     PhaseFault, PolicyTarget, RecordKind, SetId, Shrinkage, Site, Snapshot, SnapshotId, Timestamp, UseKind,
@@ -49,9 +50,9 @@ pub enum Step<'a> {
     /// The commit was written to the repository.
     Confirm,
     /// The coordinator reports a failure.
-    Fail(&'a str),
+    Fail(&'a Problem),
     /// The coordinator reports that the cluster no longer owns the repository.
-    Abandon(&'a str),
+    Abandon(&'a Problem),
     /// An admin cancels the job.
     Cancel,
 }
@@ -158,12 +159,12 @@ pub fn step(mut records: Records, step: &Step<'_>, now: Timestamp) -> Result<Tra
         }
         (_, Step::Abandon(reason)) => {
             records.site.state.pending.take_if(|pending| *pending == records.job.id);
-            Ok(end(records, JobPhase::Failed((*reason).to_owned()), now))
+            Ok(end(records, JobPhase::Failed((*reason).clone()), now))
         }
         // A late progress report would overwrite the final totals.
         (_, Step::Progress(_) | Step::Renew(_)) => wrong(PhaseFault::Packed),
         (JobPhase::Committing(_), _) => wrong(PhaseFault::CommitPrepared),
-        (_, Step::Fail(reason)) => Ok(end(records, JobPhase::Failed((*reason).to_owned()), now)),
+        (_, Step::Fail(reason)) => Ok(end(records, JobPhase::Failed((*reason).clone()), now)),
         (_, Step::Cancel) => Ok(end(records, JobPhase::Cancelled, now)),
         (JobPhase::Packing, Step::PrepareCommit(..)) => wrong(PhaseFault::Packing),
         (JobPhase::Packing | JobPhase::Coalescing, Step::Confirm) => wrong(PhaseFault::NoCommit),

@@ -1,3 +1,5 @@
+use std::sync::LazyLock;
+
 use bytes::Bytes;
 use types::{
     CommitReference, ErrorKind, Generation, PolicyId, PolicySpec, RepositoryId, Revision, SetId, SiteId, SnapshotState,
@@ -5,6 +7,8 @@ use types::{
 use uuid::Uuid;
 
 use super::*;
+
+static FULL: LazyLock<Problem> = LazyLock::new(|| "disk full".into());
 
 const NOW: Timestamp = Timestamp { seconds: 100, nanoseconds: 0 };
 const LATER: Timestamp = Timestamp { seconds: 200, nanoseconds: 0 };
@@ -101,7 +105,7 @@ fn each_phase_allows_only_its_steps() {
         Step::Seal,
         Step::PrepareCommit(Some(3), &ticket),
         Step::Confirm,
-        Step::Fail("disk full"),
+        Step::Fail(&FULL),
         Step::Cancel,
     ];
     let succeeded = step(committing(), &Step::Confirm, LATER).unwrap().records;
@@ -110,7 +114,7 @@ fn each_phase_allows_only_its_steps() {
         ("coalescing", after(&[Step::Seal]), [true, false, true, true, false, true, true]),
         ("committing", committing(), [true, false, false, true, true, false, false]),
         ("succeeded", succeeded, [false, false, false, false, true, false, false]),
-        ("failed", after(&[Step::Fail("disk full")]), [false, false, false, false, false, true, false]),
+        ("failed", after(&[Step::Fail(&FULL)]), [false, false, false, false, false, true, false]),
         ("cancelled", after(&[Step::Cancel]), [false, false, false, false, false, false, true]),
     ];
     for (phase, records, allowed) in table {
@@ -140,7 +144,7 @@ fn confirm_updates_site_head_and_policy_base() {
 
 #[test]
 fn failure_releases_snapshot_and_keeps_base() {
-    for ending in [Step::Fail("disk full"), Step::Cancel] {
+    for ending in [Step::Fail(&FULL), Step::Cancel] {
         let Transition { records, snapshots } = step(after(&[Step::Seal]), &ending, LATER).unwrap();
         assert_eq!(
             (records.policy.target.base, records.policy.target.base_snapshot),

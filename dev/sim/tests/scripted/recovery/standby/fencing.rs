@@ -132,7 +132,7 @@ fn old_primary_does_not_follow_while_its_files_are_at_a_site_that_the_new_one_pr
         first.all_ok(&["fs tier /data --kit DIR/second.kit", "cluster demote"]);
         let (_second_site, second) = start_standby(&first);
         second.ok("cluster promote --kit DIR/second.kit");
-        first.fails(FOLLOW, "tiered to site \"second\"");
+        first.fails(FOLLOW, "tiered to site second");
         first.ok("fs recall /");
         eventually("the return", || first.try_ok(FOLLOW).is_ok());
     });

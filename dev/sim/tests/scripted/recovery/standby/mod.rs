@@ -153,7 +153,7 @@ fn standby_takes_over_after_a_disaster_and_hands_back() {
         let changes = ["export \"data\" was deleted", "\"last\":77", "quota of /data/tree was created (inodes = 500)"];
         assert_eq!(warnings.len(), changes.len(), "the new primary's own changes are not among them: {warnings:?}");
         for (warning, change) in warnings.iter().zip(changes) {
-            assert!(warning.as_str().unwrap().contains(change), "{warning}");
+            assert!(warning["message"].as_str().unwrap().contains(change), "{warning}");
         }
         assert_eq!(first.json("user show guest")["revoked"], true);
 

@@ -55,7 +55,7 @@ fn stuck_standby(primary_site: &Cluster, bucket: &Bucket) -> (Cluster, Cli, Stri
 /// Fetches `/data/large` with the first restore command in `advice`.
 fn fetch_as_advised(cli: &Cli, advice: &str) {
     let command = advice.split('`').find_map(|part| part.strip_prefix("holdfast restore --kit KIT")).expect(advice);
-    let options = command.replace("PATH", "/data/large");
+    let options = command.replace("PATH", "/data/large").replace('\'', "");
     cli.ok(&format!("restore --kit DIR/kit --credentials-file DIR/credentials{options}"));
     assert!(cli.bytes("fs cat /data/large") == std::fs::read(cli.dir().join("large")).unwrap());
 }
@@ -183,10 +183,10 @@ fn promotion_after_a_compromise_drops_passwords_and_pauses_other_policies() {
         standby.ok(&format!("{FOLLOW} --policy p"));
         assert_eq!(standby.json("user show ann")["has_password"], true);
         standby.run("cluster promote --dry-run").assert_stderr("lacks the files of policy \"other\"");
-        let promoted = standby.exits(0, "cluster promote --new-authority").assert_stderr("policy \"other\" is paused");
+        let promoted = standby.exits(0, "cluster promote --new-authority").assert_stderr("policy other is paused");
         assert_eq!(standby.json("user show ann")["has_password"], false);
         assert_eq!(standby.json("export show open")["nfs"], false);
-        promoted.assert_stderr("need that: data, open").assert_stderr("revoke the old cluster's credentials");
+        promoted.assert_stderr("may have opened: data, open").assert_stderr("revoke the old cluster's credentials");
         standby.ok("export update open --nfs --clients 192.0.2.0/24");
 
         // The intruder still has the kit and the credentials. A refused adoption makes a cluster notice its rival at once.
@@ -272,7 +272,7 @@ fn later_backup_replaces_a_step_that_keeps_failing() {
         bucket.refuse(|request| is_large_download(request).then_some(Refusal::Denied));
         write_random(&primary.dir().join("large"), 6 << 20);
         primary.ok("fs put DIR/large /data/large");
-        wait_for_problem(&standby, "node 1");
+        wait_for_problem(&standby, "node n1");
         primary.all_ok(&["fs rm /data/large", "fs mkdir /data/later", "backup run p"]);
         wait_until_equal(&standby, &primary);
     });

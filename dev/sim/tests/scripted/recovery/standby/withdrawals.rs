@@ -98,7 +98,7 @@ fn standby_applies_withdrawals_without_a_backup() {
         let has_arrived = || (publishers(&standby).len() == 1).then_some(()).ok_or("two links are active");
         wait_for("the withdrawals", DEADLINE, has_arrived).unwrap();
         assert_withdrawn(&site);
-        standby.exits(0, "cluster promote").assert_stderr("`holdfast user unblock`: ");
+        standby.exits(0, "cluster promote").assert_stderr("`holdfast user unblock NAME`");
         assert_withdrawn(&site);
         assert_eq!(standby.json("user show ann")["blocked"], true);
     });
@@ -195,7 +195,7 @@ fn withdrawals_arrive_during_a_download_or_a_test_and_with_a_late_adoption() {
             assert_eq!(standby.json("user show new")["blocked"], false);
             assert_eq!(standby.json("group show own")["members"], json!(["ann"]));
         }
-        adopted.assert_stderr("export show`: data, old");
+        adopted.assert_stderr("restricted: data, old");
         assert_eq!(detached.json("user show stolen")["revoked"], true);
         // The new primary has made no backup yet.
         detached.ok("user block ann");
@@ -234,7 +234,7 @@ fn recovery_applies_the_newest_withdrawals_whatever_its_time() {
             new.ok("user block 4242");
             let warnings = new.json(format!("{RECOVER} {options}").trim())["warnings"].to_string();
             assert!(["bob", ": stolen", ": ann", ": old"].iter().all(|name| warnings.contains(name)), "{warnings}");
-            assert!(warnings.contains("none until `holdfast user passwd`: ann"), "{warnings}");
+            assert!(warnings.contains("so they have none: ann") && warnings.contains("user passwd"), "{warnings}");
             assert_withdrawn(&site);
             new.all_ok(&["user unblock bob", "export update old --unblock 0.0.0.0/0 --unblock ::/0"]);
             assert_eq!(new.json("user show bob")["blocked"], false);

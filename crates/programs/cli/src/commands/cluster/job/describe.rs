@@ -9,13 +9,13 @@ use wire::v1::job_progress::Unit;
 use crate::commands::protection::backup;
 use crate::commands::protection::policy::site_name;
 use crate::commands::recovery::import;
-use crate::ui::{row, text};
+use crate::ui::{problem, row, text};
 
 /// Headings for [`cells`].
 pub const HEADINGS: [&str; 6] = ["JOB", "SUBJECT", "STATE", "STARTED", "DURATION", "DETAILS"];
 
 pub fn cells(job: &v1::Job, sites: &[Site]) -> Vec<String> {
-    let error = job.error.as_ref().map(|error| printable(error.message.as_bytes()));
+    let error = job.error.as_ref().map(problem::line);
     let details: Vec<_> = job.progress.iter().map(progress).chain(counts(job, sites)).chain(error).collect();
     let started = text::time_of(job.start_time).map(text::time).unwrap_or_default();
     let subject = printable(job.subject.as_bytes());
@@ -38,14 +38,14 @@ pub fn details(job: &v1::Job, sites: &[Site], cluster: &v1::ClusterStatus) -> St
     let started = text::time_of(job.start_time).map(text::time).unwrap_or_default();
     let mut lines = vec![status_line(job), format!("started {started}{}", node.unwrap_or_default())];
     lines.extend(counts(job, sites));
-    let mut notes = job.problems.clone();
+    let mut notes = Vec::from_iter(job.problems.iter().map(problem::worded));
     if notes.is_empty() {
-        notes.extend(job.error.iter().map(|error| error.message.clone()));
+        notes.extend(job.error.iter().map(problem::worded));
     }
-    let of_backup = backup::details(job).map(|backup| backup.totals.warnings);
+    let of_backup = job.unpack::<v1::BackupJob>().and_then(|backup| Some(backup.totals?.warnings));
     let warnings = of_backup.or_else(|| job.unpack::<v1::RestoreJob>().map(|restore| restore.warnings));
-    notes.extend(warnings.into_iter().flatten().map(|warning| format!("warning: {warning}")));
-    lines.extend(notes.iter().map(|note| printable(note.as_bytes())));
+    notes.extend(warnings.into_iter().flatten().map(|warning| format!("warning: {}", problem::worded(warning))));
+    lines.extend(notes.iter().flat_map(|note| note.lines()).map(str::to_owned));
     lines.join("\n  ")
 }
 
@@ -71,7 +71,8 @@ pub fn value(job: &v1::Job, sites: &[Site]) -> Value {
         "started": text::exact_time_of(job.start_time),
         "finished": text::exact_time_of(job.end_time),
         "reason": job.error.as_ref().map(|error| &error.message),
-        "problems": job.problems,
+        "error": job.error.as_ref().map(problem::value),
+        "problems": problem::values(&job.problems),
     });
     let of_backup = backup::details(job).map(|backup| backup::value(&backup, &job.subject, sites));
     let own = of_backup.or_else(|| job.unpack().as_ref().map(import::value));

@@ -7,6 +7,7 @@ use std::ops::ControlFlow;
 use clap::Subcommand;
 use client::{Client, ClientError};
 use types::ErrorKind;
+use types::problem::Problem;
 use wire::v1::{self, JobState};
 use wire::{Failure, JobName};
 
@@ -121,7 +122,7 @@ pub async fn wait(name: &JobName, client: &Client, output: &mut Output) -> Resul
     let job = watch(name, client, output).await?;
     if let Some(details) = backup::details(&job) {
         output.result(backup::summary_line(&details), &value(&job, &client.sites().await?))?;
-        details.totals.warnings.iter().for_each(|warning| output.warn(warning));
+        details.totals.warnings.iter().for_each(|warning| output.warn_of(warning.clone()));
         return backup::check_outcome(&details);
     }
     check_outcome(&job)?;
@@ -165,9 +166,9 @@ pub fn show_progress(job: &v1::Job, progress: &Progress) -> ControlFlow<()> {
 /// Fails if a job has failed or been cancelled.
 pub fn check_outcome(job: &v1::Job) -> Result<()> {
     let (kind, outcome) = match job.error.clone().and_then(|error| Failure::try_from(error).ok()) {
-        Some(failure) => (failure.kind, format!("failed: {failure}")),
-        None if job.state() == JobState::Failed => (ErrorKind::Internal, "failed".to_owned()),
-        None if job.state() == JobState::Cancelled => (ErrorKind::Internal, "was cancelled".to_owned()),
+        Some(failure) => (failure.kind, Problem::from(failure).context("failed")),
+        None if job.state() == JobState::Failed => (ErrorKind::Internal, "failed".into()),
+        None if job.state() == JobState::Cancelled => (ErrorKind::Internal, "was cancelled".into()),
         None => return Ok(()),
     };
     Err(CliError::Job { job: job.name.clone(), outcome, kind })

@@ -12,6 +12,7 @@ use wire::{AlertCode, JobName, v1};
 use crate::commands::cluster;
 use crate::commands::cluster::job;
 use crate::commands::protection::settings::{self, Fields};
+use crate::ui::problem;
 use crate::ui::{Format, Output, row, text};
 use crate::{CliError, Invocation, Result};
 
@@ -95,8 +96,8 @@ pub fn fields(status: &v1::ScheduleStatus) -> Fields {
     let time = |time: Option<_>| json!(time.map(|time| utc(time).to_string()));
     vec![
         ("health", json!(status.health_name())),
-        ("problem", json!(status.problem)),
-        ("warnings", json!(status.warnings)),
+        ("problem", json!(status.problem.as_ref().map(problem::value))),
+        ("warnings", problem::values(&status.warnings)),
         ("consecutive_failures", json!(status.consecutive_failures)),
         ("last_success", time(status.last_success)),
         ("next_run", time(status.next_run)),
@@ -146,7 +147,7 @@ fn exposure_value(exposure: &Exposure) -> Value {
         "unprotected_files": exposure.files,
         "unprotected_bytes": exposure.bytes,
         "truncated": exposure.truncated,
-        "problem": exposure.problem,
+        "problem": exposure.problem.as_ref().map(problem::value),
     })
 }
 
@@ -160,7 +161,8 @@ fn tiering_value(status: &v1::TieringStatus) -> Value {
             "tiered_bytes": site.tiered_bytes,
         })
     };
-    json!({ "sites": status.sites.iter().map(site).collect::<Vec<_>>(), "problems": status.problems })
+    let problems = status.problems.iter().map(|(subject, note)| (subject.clone(), problem::value(note)));
+    json!({ "sites": status.sites.iter().map(site).collect::<Vec<_>>(), "problems": Value::Object(problems.collect()) })
 }
 
 fn print_tiering(status: &v1::TieringStatus, output: &mut Output) -> Result<()> {

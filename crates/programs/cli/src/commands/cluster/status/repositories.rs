@@ -9,13 +9,14 @@ use wire::v1::read_data::Amount;
 
 use super::utc;
 use crate::Result;
+use crate::ui::problem;
 use crate::ui::{Output, text};
 
 pub fn print(sites: &[v1::SiteVerification], output: &mut Output) -> Result<()> {
     let headings = ["SITE", "STATUS", "VERIFICATION", "PRESENCE CHECKED", "ALL DATA READ SINCE", "LAST DRILL"];
     output.section(&headings, sites.iter().map(cells).collect())?;
     for site in sites {
-        output.lines(site.notes())?;
+        output.lines(site.notes().into_iter().map(problem::worded))?;
         if let Some(time) = site.locked_until {
             let mode = text::non_empty(&site.lock_mode).map(|mode| format!(", in {mode} mode")).unwrap_or_default();
             output.line(format!("Object Lock protects all backups at {} until {}{mode}.", site.site, utc(time)))?;
@@ -54,7 +55,7 @@ pub fn value(site: &v1::SiteVerification) -> Value {
     json!({
         "name": site.site,
         "health": site.health(),
-        "problems": site.problems,
+        "problems": problem::values(&site.problems),
         "interval_seconds": site.interval.map_or(0, wire::whole_seconds),
         "read_data": amount(site),
         "last_verified": time(site.verified),

@@ -58,7 +58,7 @@ pub async fn get(arguments: GetArguments, invocation: &mut Invocation) -> Result
         total.add(Download::new(ends, invocation.tasks.clone()).run(found.lin, relative).await?);
         Ok(())
     };
-    let failed = try_each_path(from, get_one, |error| progress.warn(error)).await?;
+    let failed = try_each_path(from, get_one, |error| progress.warn_of(error.explain())).await?;
     total.failed += failed;
     progress.finish();
     show(&total, &mut invocation.output)?;

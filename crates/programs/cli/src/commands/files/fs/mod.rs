@@ -23,7 +23,7 @@ use types::{FileKind, Lin, NewInode, SnapshotId, SnapshotState};
 pub use self::tier::print_moved;
 use crate::commands::examples;
 use crate::transfer::Inheritance;
-use crate::ui::{Format, notify};
+use crate::ui::{Format, notify_of};
 use crate::{CliError, Invocation, Result};
 
 /// File commands.
@@ -267,7 +267,7 @@ async fn for_each_path(
     format: Format,
     action: impl AsyncFnMut(&OsString) -> Result<()>,
 ) -> Result<()> {
-    let failed = try_each_path(paths, action, |error| notify(format, error)).await?;
+    let failed = try_each_path(paths, action, |error| notify_of(format, error.explain())).await?;
     if failed == 0 { Ok(()) } else { Err(CliError::Partial { failed, what: "path" }) }
 }
 

@@ -50,7 +50,7 @@ pub async fn put(arguments: PutArguments, invocation: &mut Invocation) -> Result
         streamed += write_stream(&session, &tasks, read_stream(&tasks), target, &progress).await?.size;
         Ok(())
     };
-    let failed = try_each_path(from, put_one, |error| progress.warn(error)).await?;
+    let failed = try_each_path(from, put_one, |error| progress.warn_of(error.explain())).await?;
     let mut report = upload.finish().await?;
     report.copied.files += from.iter().filter(|source| *source == "-").count() as u64;
     report.copied.bytes += streamed;

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use client::Client;
 use futures::future::select_all;
-use types::{Job, JobPhase, Policy};
+use types::problem::{Problem, Span};
+use types::{Job, JobPhase, Policy, text};
 use wire::JobName;
 
 use super::{check_outcome, site_name, summary_line};
@@ -27,7 +28,7 @@ pub async fn follow(policy: &Policy, first: &Job, wait: bool, client: &Client, o
             output.flush()?;
             let reason = if let JobPhase::Failed(reason) = &job.phase { Some(reason) } else { None };
             for warning in reason.into_iter().chain(&job.totals.warnings) {
-                output.warn(format!("site {site}: {warning}"));
+                output.warn_of(warning.clone().context(text!("site {}", Span::site(&site))));
             }
         }
         let running: Vec<_> =
@@ -54,9 +55,9 @@ async fn check_copies(policy: &Policy, jobs: &[Job], client: &Client) -> Result<
     let status = statuses
         .into_iter()
         .find(|status| status.name == policy.spec.name && status.health() == wire::v1::Health::Degraded);
-    let reason = status.and_then(|status| status.problem).unwrap_or_else(|| {
+    let reason = status.and_then(|status| status.problem).map(Problem::from).unwrap_or_else(|| {
         let others = if made < jobs.len() { "failed (see above)" } else { "are busy with an earlier backup" };
-        format!("the other eligible sites {others}")
+        format!("the other eligible sites {others}").into()
     });
     Err(CliError::TooFewCopies { made, required, reason })
 }

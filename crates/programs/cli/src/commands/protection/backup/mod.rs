@@ -13,6 +13,7 @@ use wire::{JobName, v1};
 use crate::commands::cluster::job;
 use crate::commands::examples;
 use crate::commands::protection::policy::site_name;
+use crate::ui::problem;
 use crate::ui::{Output, text};
 use crate::{CliError, Invocation, Result};
 
@@ -106,8 +107,8 @@ pub fn check_outcome(job: &Job) -> Result<()> {
         return Err(CliError::PartialBackup { files: job.totals.files_unreadable, advice });
     }
     let outcome = match &job.phase {
-        JobPhase::Failed(reason) => format!("failed: {reason}"),
-        JobPhase::Cancelled => "was cancelled".to_owned(),
+        JobPhase::Failed(reason) => reason.clone().context("failed"),
+        JobPhase::Cancelled => "was cancelled".into(),
         JobPhase::Packing | JobPhase::Coalescing | JobPhase::Committing(_) | JobPhase::Succeeded(_) => return Ok(()),
     };
     Err(CliError::Job { job: JobName::backup(job.id).to_string(), outcome, kind: ErrorKind::Internal })
@@ -149,7 +150,7 @@ pub fn value(job: &Job, policy: &str, sites: &[Site]) -> Value {
         "snapshot": job.snapshot,
         "backup": job.epoch,
         "base": job.base.map(Epoch::get),
-        "warnings": totals.warnings,
+        "warnings": Vec::from_iter(totals.warnings.iter().cloned().map(problem::value)),
         "files_unreadable": totals.files_unreadable,
         "expired": totals.expired,
         "commit": commit,

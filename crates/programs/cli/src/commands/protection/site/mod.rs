@@ -23,6 +23,7 @@ pub use self::rebuild::{adopt, print_rebuilt, site_of_kit};
 pub use self::usage::read_prices;
 use crate::commands::examples;
 use crate::ui::passphrase::{PassphraseSource, Prompt};
+use crate::ui::problem;
 use crate::ui::{notify, row, text};
 use crate::{CliError, Invocation, Result};
 
@@ -258,28 +259,28 @@ async fn test(name: &str, invocation: &mut Invocation) -> Result<()> {
     let cluster = client.status().await.unwrap_or_default();
     let headings = ["NODE", "CONDITIONAL PUT", "CAN OVERWRITE", "CAN DELETE", "OBJECT LOCK", "HAS KEYS", "RESULT"];
     invocation.output.table(&headings, tests.iter().map(|test| (test_cells(test, &cluster), test_value(test))))?;
-    if tests.iter().any(|test| test.problem.is_empty() && !test.has_object_lock) {
+    if tests.iter().any(|test| test.problem.is_none() && !test.has_object_lock) {
         let v1::Alert { risk, remedy, .. } = AlertCode::NoObjectLock.alert(name, "");
         notify(invocation.output.format(), &format!("site {name} has no Object Lock. {risk} {remedy}"));
     }
-    let failed = tests.iter().filter(|test| !test.problem.is_empty() || !test.has_keys).count();
+    let failed = tests.iter().filter(|test| test.problem.is_some() || !test.has_keys).count();
     if failed == 0 { Ok(()) } else { Err(CliError::SiteUnusable { failed }) }
 }
 
 /// Capabilities are unknown for a node that cannot use the site. The error comes last because it can be long.
 fn test_cells(test: &v1::SiteTest, cluster: &v1::ClusterStatus) -> Vec<String> {
-    let capability = |yes: bool| if test.problem.is_empty() { text::yes_no(yes) } else { "-" };
+    let capability = |yes: bool| if test.problem.is_none() { text::yes_no(yes) } else { "-" };
     let [create, overwrite, delete, lock] =
         [test.conditional_create, test.can_overwrite, test.can_delete, test.has_object_lock].map(capability);
-    let result = text::non_empty(&test.problem).unwrap_or("ok");
+    let result = test.problem.as_ref().map_or_else(|| "ok".to_owned(), problem::worded);
     row![cluster.node_name(test.node), create, overwrite, delete, lock, text::yes_no(test.has_keys), result]
 }
 
 fn test_value(test: &v1::SiteTest) -> Value {
-    let probed = |yes: bool| test.problem.is_empty().then_some(yes);
+    let probed = |yes: bool| test.problem.is_none().then_some(yes);
     json!({
         "node": test.node,
-        "problem": if test.problem.is_empty() { Value::Null } else { test.problem.as_str().into() },
+        "problem": test.problem.as_ref().map(problem::value),
         "conditional_create": probed(test.conditional_create),
         "can_overwrite": probed(test.can_overwrite),
         "can_delete": probed(test.can_delete),
@@ -325,7 +326,7 @@ mod tests {
     fn failed_site_test_shows_the_error_and_no_capabilities() {
         let healthy = v1::SiteTest { node: 1, conditional_create: true, has_keys: true, ..Default::default() };
         assert_eq!(test_cells(&healthy, &v1::ClusterStatus::default()), ["1", "yes", "no", "no", "no", "yes", "ok"]);
-        let problem = "file:///mnt holds no repository".to_owned();
+        let problem = Some(wire::ErrorCode::Site.problem("file:///mnt holds no repository").into());
         let unmounted = v1::SiteTest { node: 2, problem, has_keys: true, ..Default::default() };
         assert_eq!(
             test_cells(&unmounted, &v1::ClusterStatus::default()),

@@ -67,8 +67,8 @@ pub fn print_moved(job: &v1::Job, report: &v1::SiteMoveReport, output: &mut Outp
         let advice = "run a backup of each policy, and repeat later holds, deletions and changes of passphrases";
         output.warn(format!("the copy was older, and the later backups are gone: {advice}"));
     }
-    if !warning.is_empty() {
-        output.warn(warning);
+    if let Some(warning) = warning {
+        output.warn_of(warning);
     }
     let line = format!(
         "moved site {name} to {url}; copied {} ({})\nexport a new recovery kit: holdfast repo kit {name} --output FILE\n\
@@ -83,7 +83,7 @@ pub fn print_moved(job: &v1::Job, report: &v1::SiteMoveReport, output: &mut Outp
         "objects_copied": objects_copied,
         "bytes_copied": bytes_copied,
         "was_older": was_older,
-        "left_pointer": warning.is_empty(),
+        "left_pointer": warning.is_none(),
     });
     output.result(line, &value)
 }

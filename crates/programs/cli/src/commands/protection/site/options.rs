@@ -194,7 +194,7 @@ impl SiteOptions {
 
     /// Loads the credentials that the options specify, or else those in the environment.
     pub fn credentials(&self, url: &Location) -> Result<Credentials, SiteError> {
-        let invalid = |message: &str| Err(SiteError::Config(message.to_owned()));
+        let invalid = |message: &str| Err(SiteError::config(message.to_owned()));
         let identity = match url.provider() {
             None if self.specifies_credentials() => return invalid("a file:// site does not use credentials"),
             None => None,
@@ -218,7 +218,7 @@ impl SiteOptions {
         let over = |given: &Option<String>, base| given.clone().or(base).filter(|value| !value.is_empty());
         let bandwidth_limit = over(&self.bandwidth_limit, base.bandwidth_limit).filter(|limit| limit != "off");
         let bandwidth_timezone = over(&self.bandwidth_timezone, base.bandwidth_timezone);
-        Timetable::parse(bandwidth_limit.as_deref(), bandwidth_timezone.as_deref()).map_err(SiteError::Config)?;
+        Timetable::parse(bandwidth_limit.as_deref(), bandwidth_timezone.as_deref()).map_err(SiteError::config)?;
         Ok(SiteSettings {
             bandwidth_limit,
             bandwidth_timezone,

@@ -125,7 +125,7 @@ impl Rebuild {
 /// Prints the report of a rebuild, and fails if the site is still incomplete.
 pub fn print_rebuilt(job: &v1::Job, report: &v1::RebuildReport, output: &mut Output) -> Result<()> {
     let name = &job.subject;
-    report.warnings.iter().for_each(|warning| output.warn(warning));
+    report.warnings.iter().for_each(|warning| output.warn_of(warning));
     let copied = text::plural(report.backups_copied, "backup");
     let value = json!({
         "job": job.name,

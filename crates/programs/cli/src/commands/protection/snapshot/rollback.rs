@@ -11,6 +11,7 @@ use types::path_components;
 use wire::v1::{InPlaceChanges, Job, RollbackJob, StartRollbackRequest};
 
 use crate::commands::cluster::job;
+use crate::ui::problem;
 use crate::ui::{Output, text};
 use crate::{CliError, Invocation, Result};
 
@@ -62,7 +63,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
 /// Prints the result of a job, and fails if it had to leave a path out.
 pub fn print(job: &Job, report: &RollbackJob, output: &mut Output) -> Result<()> {
     let RollbackJob { snapshot, changes, failed, failures, changed_by, left, left_paths, reattached, .. } = report;
-    failures.iter().for_each(|failure| output.warn(printable(failure.as_bytes())));
+    failures.iter().for_each(|failure| output.warn_of(failure));
     let changes = changes.clone().unwrap_or_default();
     let mut lines: Vec<_> = reattached.iter().map(|line| printable(line.as_bytes())).collect();
     let path = printable(&changes.path);
@@ -75,7 +76,7 @@ pub fn print(job: &Job, report: &RollbackJob, output: &mut Output) -> Result<()>
         lines.extend(outside_advice(&changes, &report.common_path));
         lines.extend(describe_left(*left, left_paths));
     }
-    lines.extend(report.permission_notes.iter().map(|line| printable(line.as_bytes())));
+    lines.extend(report.permission_notes.iter().map(problem::worded));
     let value = json!({
         "job": job.name,
         "snapshot": snapshot,
@@ -84,7 +85,7 @@ pub fn print(job: &Job, report: &RollbackJob, output: &mut Output) -> Result<()>
         "left": left,
         "left_paths": left_paths,
         "reattached": reattached,
-        "permission_notes": report.permission_notes,
+        "permission_notes": problem::values(&report.permission_notes),
     });
     output.result(lines.join("\n"), &text::merged(value, changes_value(&changes)))?;
     if *failed == 0 { Ok(()) } else { Err(CliError::Partial { failed: *failed, what: "path" }) }

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use wire::v1::{self, RestoreJob, RestorePhase, restore_job};
 
 use crate::commands::protection::snapshot::rollback;
+use crate::ui::problem;
 use crate::ui::summary::counts_line;
 use crate::ui::text;
 
@@ -143,9 +144,9 @@ pub fn value(job: &RestoreJob) -> Value {
         "by_node": by_node.collect::<Value>(),
         "bytes_fetched": job.bytes_fetched,
         "failed": job.failed,
-        "failures": job.failures,
-        "warnings": job.warnings,
-        "problem": text::non_empty(&job.problem),
+        "failures": problem::values(&job.failures),
+        "warnings": problem::values(&job.warnings),
+        "problem": job.problem.as_ref().map(problem::value),
         "generation": Some(job.generation).filter(|generation| *generation > 0),
         "archived_objects": job.archived_objects,
         "tiered_bytes": job.tiered_bytes,

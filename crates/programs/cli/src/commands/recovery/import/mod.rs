@@ -10,6 +10,7 @@ use std::ops::ControlFlow;
 
 use client::{Client, printable};
 use restore::{Estimate, Report};
+use types::problem::Problem;
 use wire::JobName;
 use wire::v1::{self, RestoreJob, RestorePhase, restore_job, start_restore_request};
 
@@ -86,28 +87,30 @@ async fn wait_with(name: &JobName, until: Until, dry_run: &DryRun, client: &Clie
         let is_reached = match (until, job.phase()) {
             (Until::Serving, RestorePhase::Recalling | RestorePhase::Testing) => true,
             (Until::Serving, RestorePhase::Following) => job.standby.as_ref().is_some_and(|standby| {
-                standby.caught_up_time.is_some() || (standby.served_time.is_some() && !job.problem.is_empty())
+                standby.caught_up_time.is_some() || (standby.served_time.is_some() && job.problem.is_some())
             }),
             (Until::Promoted, _) => only_follows(&job),
             _ => false,
         };
 
-        let archived = job.archived_objects.iter().map(|name| format!("{}/{name} is archived", job.url));
-        let retrying = (!job.problem.is_empty()).then(|| format!("{}; retrying", job.problem));
+        let archived =
+            job.archived_objects.iter().map(|name| Problem::opaque(format!("{}/{name} is archived", job.url)));
+        let retrying = job.problem.as_ref().map(|problem| Problem::join([problem.into(), "retrying".into()], "; "));
         for warning in archived.chain(retrying).filter(|warning| warned.insert(warning.clone())) {
-            progress.warn(warning);
+            progress.warn_of(warning);
         }
         if is_reached { ControlFlow::Break(()) } else { job::show_progress(described, &progress) }
     };
     let described = client.watch_job(name, show).await?;
     // A restore from a snapshot has details only if it has run to its end.
     let job: RestoreJob = described.unpack().unwrap_or_default();
-    job.failures.iter().for_each(|failure| progress.warn(printable(failure.as_bytes())));
+    job.failures.iter().for_each(|failure| progress.warn_of(failure));
     progress.finish();
     if until == Until::Promoted && only_follows(&job) {
         return Err(CliError::PromotionLost);
     }
-    job.warnings.iter().chain(&aftermath(&job)).for_each(|warning| output.warn(warning));
+    job.warnings.iter().for_each(|warning| output.warn_of(warning));
+    aftermath(&job).iter().for_each(|warning| output.warn(warning));
     let mut lines = summary(&job).unwrap_or_else(|| job::status_line(&described));
     let mut value = job::value(&described, &[]);
     if let Some(v1::RestoreEstimate { requests, bytes, archived_objects, archived_bytes, milliseconds }) = job.estimate
@@ -117,14 +120,14 @@ async fn wait_with(name: &JobName, until: Until, dry_run: &DryRun, client: &Clie
     }
     output.summary(lines, &value)?;
     job::check_outcome(&described)?;
-    if job.phase() == RestorePhase::Following && !job.problem.is_empty() {
+    if job.phase() == RestorePhase::Following && job.problem.is_some() {
         return Err(CliError::Unhealthy {
             subjects: format!("the standby is not up to date; job {name} keeps trying"),
         });
     }
     if let Some(advice) = described.problems.last().filter(|_| job.incomplete && job.failed > job.unreadable) {
         let is_damage = job.failed == job.damaged + job.unreadable;
-        return Err(CliError::IncompleteRecovery { advice: advice.clone(), is_damage });
+        return Err(CliError::IncompleteRecovery { advice: advice.into(), is_damage });
     }
     let report = Report { failed: job.failed, damaged: job.damaged, unreadable: job.unreadable, ..Report::default() };
     crate::commands::recovery::restore::outcome(&report, "restore older versions with --backup and --to-cluster")

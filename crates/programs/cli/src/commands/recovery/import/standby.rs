@@ -17,6 +17,7 @@ use crate::commands::cluster::job;
 use crate::commands::protection::backup;
 use crate::commands::protection::site::{AccessOptions, SiteOptions};
 use crate::commands::recovery::repo::open::{RepositoryOptions, locate, read_kit};
+use crate::ui::problem;
 use crate::ui::{Output, notify, text};
 use crate::{CliError, Invocation, Result};
 
@@ -137,9 +138,10 @@ fn age(response: &v1::PromoteResponse) -> Option<String> {
 fn show_checks(response: &v1::PromoteResponse, output: &mut Output) -> Result<()> {
     let result =
         |check: &v1::PromotionCheck| check.outcome().as_str_name().trim_start_matches("OUTCOME_").to_lowercase();
-    let rows = response.checks.iter().map(|check| vec![check.name.clone(), result(check), check.detail.clone()]);
+    let detail = |check: &v1::PromotionCheck| check.detail.as_ref().map(problem::worded).unwrap_or_default();
+    let rows = response.checks.iter().map(|check| vec![check.name.clone(), result(check), detail(check)]);
     output.text_table(&["CHECK", "RESULT", "DETAIL"], rows)?;
-    let check = |of: &v1::PromotionCheck| json!({ "name": of.name, "result": result(of), "detail": of.detail });
+    let check = |of: &v1::PromotionCheck| json!({ "name": of.name, "result": result(of), "detail": of.detail.as_ref().map(problem::value) });
     let checks = response.checks.iter().map(check);
     let [newest, served] = [response.newest_time, response.served_time].map(text::exact_time_of);
     let value = json!({ "recovery_point": newest, "applied": served, "checks": Vec::from_iter(checks) });

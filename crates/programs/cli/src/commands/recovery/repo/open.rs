@@ -372,7 +372,7 @@ impl BackupsOptions {
         if matching.is_empty() && (selector.epoch.is_some() || selector.policy.is_some() || selector.at.is_some()) {
             return Err(selector.not_found(deleted_backups_hint(&repository)));
         }
-        repository.lost().iter().for_each(|lost| output.warn(lost.error()));
+        repository.lost().iter().for_each(|lost| output.warn_of(lost.error().explain()));
         Ok((repository, matching))
     }
 }
@@ -510,7 +510,7 @@ pub fn deleted_backups_hint(repository: &Repository) -> Option<String> {
 
 /// Says how to restore the unfinished backups.
 pub async fn warn_about_unfinished(repository: &Repository, output: &Output) {
-    unfinished_warnings(repository, None).await.iter().for_each(|warning| output.warn(warning));
+    unfinished_warnings(repository, None).await.into_iter().for_each(|warning| output.warn_of(warning));
 }
 
 /// Warns about the damaged metadata skipped since the last call.

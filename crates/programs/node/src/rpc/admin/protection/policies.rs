@@ -9,7 +9,7 @@ use wire::v1::policies_server::Policies;
 use wire::{ErrorCode, Failure, Page, RpcResult, v1};
 
 use crate::rpc::admin::redaction::Redaction;
-use crate::rpc::{AdminService, idempotency_key, invalid_setting, principal};
+use crate::rpc::{AdminService, idempotency_key, principal};
 
 impl AdminService {
     async fn find_policy(&self, name: String) -> Result<types::Policy, Status> {
@@ -40,7 +40,7 @@ impl Policies for AdminService {
         if !awaiting.is_empty() {
             let names = awaiting.join(", ");
             let warning = format!("this cluster is a standby; these policies take effect with its promotion: {names}");
-            wire::warning::add(&warning);
+            wire::warning::add(warning);
         }
         let next_page_token = page.select(&mut policies, |policy| policy.id);
         let policies = policies.into_iter().map(Into::into).collect();
@@ -75,7 +75,7 @@ impl Policies for AdminService {
 
 fn validated(message: v1::PolicySpec) -> Result<PolicySpec, Failure> {
     let spec = PolicySpec::try_from(message)?;
-    policy::validate(&spec).map_err(invalid_setting)?;
+    policy::validate(&spec).map_err(|error| wire::refused_setting(error.explain()))?;
     Ok(spec)
 }
 
@@ -95,7 +95,7 @@ impl Backups for AdminService {
                 && sites.all.iter().any(|to| to.site.state.kit_exported || to.site.awaits_adoption())
         };
         if let Some(reason) = destinations.filter(is_hopeless).and_then(|sites| sites.shortfall()) {
-            return Err(Failure::new(ErrorKind::Conflict, ErrorCode::TooFewSites, reason).into());
+            return Err(Failure::explained(ErrorKind::Conflict, ErrorCode::TooFewSites, reason).into());
         }
         let start = JobOperation::Start { policy, coordinator, shrinkage, full };
         match key.scope(member.state.propose_for(principal, start.into())).await? {

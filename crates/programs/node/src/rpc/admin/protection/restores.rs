@@ -6,7 +6,8 @@ use import::ImportError;
 use namespace::View;
 use roles::Event;
 use tonic::{Request, Response};
-use types::ErrorKind;
+use types::problem::Remedy;
+use types::{ErrorKind, text};
 use wire::v1::restores_server::Restores;
 use wire::v1::start_restore_request::Scope;
 use wire::{ErrorCode, Failure, RpcResult, v1};
@@ -19,7 +20,7 @@ impl AdminService {
     pub(crate) async fn reject_in_test(&self) -> Result<(), Failure> {
         match self.daemon.member()?.state.read(|view| view.role()).await? {
             Some(types::ClusterRole::Testing { .. }) => {
-                Err(Failure::new(ErrorKind::Conflict, ErrorCode::Restore, types::UseKind::Test.to_string()))
+                Err(Failure::explained(ErrorKind::Conflict, ErrorCode::Restore, types::UseKind::Test.explain()))
             }
             _ => Ok(()),
         }
@@ -103,7 +104,7 @@ impl Restores for AdminService {
         Box::pin(imports.demote(principal, Event::Done)).await.map_err(ImportError::into_failure)?;
         let view = member.state.consensus.read().await.map_err(ClusterError::from)?;
         let left_out = runtime::blocking(move || backup::left_out_files(&view)).await;
-        left_out.unwrap_or_else(|error| vec![error.to_string()]).iter().for_each(|text| wire::warning::add(text));
+        left_out.unwrap_or_else(|error| vec![error.to_string()]).into_iter().for_each(wire::warning::add);
         Ok(Response::new(v1::DemoteResponse {}))
     }
 
@@ -125,9 +126,9 @@ fn check_answered(silent: &[String], force: bool) -> Result<(), Failure> {
     }
     let problem = format!("these mounts do not answer, and may have unsent changes: {}", silent.join(", "));
     if force {
-        wire::warning::add(&problem);
+        wire::warning::add(problem);
         return Ok(());
     }
-    let advice = "reconnect them and repeat the command, or pass --force, after which they move those changes to their rescue directories";
-    Err(Failure::new(ErrorKind::Conflict, ErrorCode::Restore, format!("{problem}; {advice}")))
+    let problem = text!("{}; reconnect them and repeat the command", problem).remedy(Remedy::show_status());
+    Err(Failure::explained(ErrorKind::Conflict, ErrorCode::Restore, problem.remedy(Remedy::demote_anyway())))
 }

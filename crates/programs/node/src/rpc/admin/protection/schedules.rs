@@ -79,15 +79,14 @@ impl Schedules for AdminService {
     async fn status(&self, request: Request<v1::ScheduleStatusRequest>) -> RpcResult<v1::ScheduleStatusResponse> {
         let now = self.daemon.platform.wall();
         let mut response = v1::ScheduleStatusResponse::default();
-        for mut status in self.daemon.member()?.state.read(move |view| ScheduleStatus::all(&view, now)).await? {
-            Redaction::of(&request).backup_warnings(&mut status.warnings);
+        for status in self.daemon.member()?.state.read(move |view| ScheduleStatus::all(&view, now)).await? {
             let list = if status.is_policy() { &mut response.policies } else { &mut response.snapshot_schedules };
             list.push(status.into());
         }
-        let failed = |error: backup::PlanError| Failure::new(error.kind(), ErrorCode::Exposure, error.to_string());
+        let failed = |error: backup::PlanError| Failure::explained(error.kind(), ErrorCode::Exposure, error.explain());
         response.exposures =
             self.daemon.member()?.state.read(move |view| backup::exposures(&view, now).map_err(failed)).await?;
-        Ok(Response::new(response))
+        Ok(Response::new(Redaction::of(&request).schedules(response)))
     }
 }
 
@@ -106,7 +105,9 @@ fn keeps_less(new: &SnapshotSchedule, old: &SnapshotSchedule) -> bool {
 
 fn validated(message: v1::SnapshotSchedule) -> Result<SnapshotSchedule, Failure> {
     let new = SnapshotSchedule::try_from(message)?;
-    schedule::validate_name(&new.name).and(schedule::validate(&new.schedule)).map_err(invalid_setting)?;
+    schedule::validate_name(&new.name)
+        .and(schedule::validate(&new.schedule))
+        .map_err(|error| wire::refused_setting(error.explain()))?;
     let missing = || invalid_setting("a snapshot schedule needs an expression such as '@every 1h'");
     new.schedule.expression.is_some().then_some(new).ok_or_else(missing)
 }

@@ -6,7 +6,8 @@ use backup::sites::{SiteAdmin, SiteUpdate};
 use cluster::net::{Traffic, timed_out};
 use futures::future::join_all;
 use tonic::{Request, Response};
-use types::{Action, AuditEvent, ErrorKind, Node, Operation, Registration, SiteId};
+use types::problem::{Problem, Remedy, Span};
+use types::{Action, AuditEvent, ErrorKind, Node, Operation, Registration, SiteId, text};
 use wire::v1::sites_server::Sites;
 use wire::{ErrorCode, Failure, InvalidMessage, Page, RpcResult, v1};
 
@@ -77,15 +78,17 @@ impl Sites for AdminService {
         let rival = Box::pin(admin.check_owners(record.id)).await?;
         let role = self.daemon.member()?.state.read(|view| import::role(&view)).await?;
         role.after(&roles::Event::Adopt).map_err(|refusal| {
-            Failure::new(ErrorKind::Conflict, ErrorCode::Restore, format!("that would fence the primary: {refusal}"))
+            Failure::explained(ErrorKind::Conflict, ErrorCode::Restore, refusal.explain())
+                .context("that would fence the primary")
         })?;
         if let Some(rival) = rival {
-            let message = format!(
-                "that would fence cluster {rival}, which has begun to take over site {:?}: let it finish, or if it is lost, \
-                 run `holdfast cluster promote --force` here first",
-                record.name
+            let message = text!(
+                "that would fence cluster {}, which has begun to take over site {}: let it finish",
+                Span::value(rival),
+                Span::site(&record.name)
             );
-            return Err(Failure::new(ErrorKind::Conflict, ErrorCode::Restore, message).into());
+            let problem = message.remedy(Remedy::check_other_cluster()).remedy(Remedy::force_promotion());
+            return Err(Failure::explained(ErrorKind::Conflict, ErrorCode::Restore, problem).into());
         }
         let keys = SiteAdmin::writer_keys(&record, &metadata_key, &digest_key)?;
         let credentials = credentials.unwrap_or_default().into();
@@ -178,6 +181,10 @@ async fn test_remote(member: &Member, node: Node, site: SiteId) -> v1::SiteTest 
         let response = member.peers.call(node.id, REMOTE_TEST_TIMEOUT, client.test(request)).await?;
         response.nodes.into_iter().next().ok_or_else(|| timed_out(node.id))
     };
-    let failed = |error: Failure| v1::SiteTest { node: node.id.0, problem: error.to_string(), ..Default::default() };
+    let failed = |error: Failure| v1::SiteTest {
+        node: node.id.0,
+        problem: Some(Problem::from(error).into()),
+        ..Default::default()
+    };
     testing.await.unwrap_or_else(failed)
 }

@@ -15,6 +15,7 @@ use types::{Lin, SiteId, SnapshotId};
 use wire::v1::tiering_server::Tiering;
 use wire::{RpcResult, v1};
 
+use crate::rpc::admin::redaction::Redaction;
 use crate::rpc::{AdminService, invalid_setting, principal};
 
 #[tonic::async_trait]
@@ -59,11 +60,11 @@ impl Tiering for AdminService {
         Ok(Response::new(v1::GrantKeysResponse {}))
     }
 
-    async fn status(&self, _: Request<v1::TieringStatusRequest>) -> RpcResult<v1::TieringStatus> {
+    async fn status(&self, request: Request<v1::TieringStatusRequest>) -> RpcResult<v1::TieringStatus> {
         let member = self.daemon.member()?;
         let secrets = std::sync::Arc::clone(&member.secrets);
         let read = move |view: View| tiering::status(&view, |id| secrets.tiering_key(id).is_some());
-        Ok(Response::new(member.state.read(read).await?))
+        Ok(Response::new(Redaction::of(&request).tiering(member.state.read(read).await?)))
     }
 
     async fn tier(&self, request: Request<v1::MoveFilesRequest>) -> RpcResult<v1::Job> {

@@ -12,9 +12,10 @@ use runtime::OnError;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
+use types::problem::Span;
 use types::{
     Action, BlockLocation, ErrorKind, Extent, Lin, Name, Operation, PlacementGroup, Replica, ReplicaOperation,
-    ReplicaState, SiteId, SnapshotId,
+    ReplicaState, SiteId, SnapshotId, text,
 };
 use wire::v1::verification_server::Verification;
 use wire::{ErrorCode, Failure, InvalidMessage, Page, RpcResult, v1};
@@ -22,6 +23,7 @@ use wire::{ErrorCode, Failure, InvalidMessage, Page, RpcResult, v1};
 use crate::daemon::Member;
 use crate::lost_files;
 use crate::rpc::AdminService;
+use crate::rpc::admin::redaction::Redaction;
 
 /// Messages buffered for a slow client.
 const QUEUE: usize = 16;
@@ -46,8 +48,12 @@ impl Verification for AdminService {
         let read = read_data.map(ReadData::try_from).transpose()?;
         let site = member.site(SiteId(site)).await?;
         if accept_presence == Some(true) && !verify::Verification::checks_uploads(&site) {
-            let message = "--accept-presence needs a store that checks each upload: s3://, without --checksum none";
-            return Err(failed(ErrorKind::InvalidRequest, &message).into());
+            let message = text!(
+                "{} needs a store that checks each upload: s3://, without {} none",
+                Span::setting("accept-presence"),
+                Span::setting("checksum")
+            );
+            return Err(Failure::new(ErrorKind::InvalidRequest, ErrorCode::Verification, message).into());
         }
         let change = move |record: &mut verify::Verification| {
             record.accepts_presence = accept_presence.unwrap_or(record.accepts_presence);
@@ -59,12 +65,17 @@ impl Verification for AdminService {
         Ok(Response::new(record.map_err(|error| failed(error.kind(), &error))?.status(&site)))
     }
 
-    async fn status(&self, _: Request<v1::VerificationStatusRequest>) -> RpcResult<v1::VerificationStatusResponse> {
+    async fn status(
+        &self,
+        request: Request<v1::VerificationStatusRequest>,
+    ) -> RpcResult<v1::VerificationStatusResponse> {
         let read = |view: namespace::View| {
             let status = |site| verify::Verification::of(&view, &site).map(|record| record.status(&site));
             view.sites()?.into_iter().map(status).collect::<Result<Vec<_>, _>>()
         };
-        Ok(Response::new(v1::VerificationStatusResponse { sites: self.daemon.member()?.state.read(read).await? }))
+        let sites = self.daemon.member()?.state.read(read).await?;
+        let sites = sites.into_iter().map(|site| Redaction::of(&request).verification(site)).collect();
+        Ok(Response::new(v1::VerificationStatusResponse { sites }))
     }
 
     async fn record_drill(&self, request: Request<v1::RecordDrillRequest>) -> RpcResult<v1::SiteVerification> {

@@ -8,7 +8,8 @@ use parking_lot::Mutex;
 use runtime::Clock;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
-use types::{ErrorKind, Fence, Job, JobId, JobOperation, JobTotals, NodeId, ObjectReport};
+use types::problem::Problem;
+use types::{ErrorKind, Fence, Job, JobId, JobOperation, JobTotals, NodeId, ObjectReport, text};
 
 use super::failover::SiteProblem;
 use crate::plan::{PlanError, PlanTotals, SpoolReader, Unit, UnitName, UnitSpool};
@@ -44,11 +45,11 @@ struct DispatcherState {
     /// Time of each worker's latest request.
     last_seen: BTreeMap<WorkerId, Instant>,
     /// The most recent worker failure.
-    failure: Option<String>,
+    failure: Option<Problem>,
     /// Number of failure reports, whether or not the worker held a unit.
     failures: u64,
     /// Nodes whose latest upload the site rejected, with the reason.
-    rejections: BTreeMap<NodeId, String>,
+    rejections: BTreeMap<NodeId, Problem>,
 }
 
 impl Dispatcher {
@@ -86,7 +87,7 @@ impl Dispatcher {
     }
 
     /// Adds a warning to the job's record.
-    pub fn warn(&self, warning: String) {
+    pub fn warn(&self, warning: Problem) {
         tracing::warn!(job = %self.job, "{warning}");
         self.state.lock().totals.warn(warning);
     }
@@ -104,7 +105,7 @@ impl Dispatcher {
         runtime::blocking(move || spool.read(ticket.position)).await.map(PullResponse::Unit).map_err(|error| {
             let mut state = self.state.lock();
             state.queues.fail(pull.worker);
-            state.failure = Some(error.to_string());
+            state.failure = Some(error.to_string().into());
             drop(state);
             self.changed.notify_one();
             self.error(error.kind(), error)
@@ -142,7 +143,7 @@ impl Dispatcher {
                 // The site accepts other nodes' uploads, so the units are not at fault.
                 state.queues.requeue(|worker| worker == report.worker);
             } else if state.queues.fail(report.worker) > 0 {
-                state.failure = Some(format!("node {node}: {reason}"));
+                state.failure = Some(reason.clone().context(text!("node {}", self.context.node_subject(node))));
             }
             if report.rejected {
                 state.rejections.insert(node, reason);
@@ -171,10 +172,10 @@ impl Dispatcher {
     }
 
     /// Returns a unit that has exceeded its failure limit, with the latest failure reason.
-    pub fn failing_unit(&self) -> Option<(UnitName, String)> {
+    pub fn failing_unit(&self) -> Option<(UnitName, Problem)> {
         let state = self.state.lock();
         let unit = state.queues.failing_unit(UNIT_FAILURES_MAX)?.clone();
-        Some((unit, state.failure.clone().unwrap_or_else(|| "see the worker logs".to_owned())))
+        Some((unit, state.failure.clone().unwrap_or_else(|| "see the worker logs".into())))
     }
 
     /// Returns the units that are not done at this moment, once the plan is complete. The iterator blocks.

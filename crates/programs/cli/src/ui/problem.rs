@@ -1,0 +1,67 @@
+//! Words errors, warnings and the notes of jobs: as text with commands, or as JSON.
+
+use client::printable;
+use serde_json::{Value, json};
+use types::problem::Problem;
+use wire::v1;
+
+/// Returns a note's text, and an indented line for each remedy. Control characters are escaped, because the names are untrusted.
+pub fn worded(note: impl Into<Problem>) -> String {
+    let note = note.into();
+    let remedies =
+        note.remedies.iter().map(|remedy| format!("\n  {}", remedy.for_shell().replace(char::is_control, "?")));
+    std::iter::once(line(note.clone())).chain(remedies).collect()
+}
+
+/// Returns a note's text without its remedies, for a table.
+pub fn line(note: impl Into<Problem>) -> String {
+    printable(note.into().text.for_shell().as_bytes())
+}
+
+/// Returns the JSON object of an error or a note.
+pub fn value(note: impl Into<Problem>) -> Value {
+    let note = note.into();
+    json!({
+        "code": note.code,
+        "message": note.text.for_shell(),
+        "subjects": Vec::from_iter(note.subjects().into_iter().map(v1::Span::from)),
+        "remedies": Vec::from_iter(note.remedies.iter().map(v1::Remedy::from)),
+    })
+}
+
+/// Returns the JSON array of notes.
+pub fn values(notes: &[v1::Problem]) -> Value {
+    notes.iter().map(value).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use types::problem::{Remedy, Span};
+
+    use super::*;
+
+    fn note() -> Problem {
+        let text = types::text!("{} exceeds {}", Span::path("/a\x1b[2J"), Span::setting("keep-daily"));
+        text.remedy(Remedy::run_backup("daily")).or_code("over_quota")
+    }
+
+    #[test]
+    fn text_is_followed_by_commands_and_has_no_control_characters_of_names() {
+        let worded = worded(note());
+        assert!(
+            worded.contains("exceeds --keep-daily\n  ") && worded.ends_with("`holdfast backup run daily`."),
+            "{worded}"
+        );
+        assert!(!worded.contains('\x1b'), "{worded:?}");
+    }
+
+    #[test]
+    fn json_has_the_code_the_subjects_and_the_remedies() {
+        let value = value(note());
+        assert_eq!(
+            (&value["code"], &value["subjects"][2]),
+            (&json!("over_quota"), &json!({ "kind": "policy", "text": "daily" }))
+        );
+        assert_eq!(value["remedies"][0]["command"], "holdfast backup run daily");
+    }
+}
