@@ -83,11 +83,11 @@ fn explains(status: &v1::ClusterStatus, cause: &Coded<'_>, effect: &Coded<'_>) -
             node(&effect.alert.subject).is_some_and(|it| it.role() == v1::NodeRole::Voter)
         }
         (Code::BackupPartial, Code::BackupWarning) => {
-            effect.alert.subject == *subject && effect.alert.error_codes == [ErrorCode::LostBlock.as_str()]
+            effect.alert.subject == *subject && effect.alert.error_codes == [ErrorCode::Unreadable.as_str()]
         }
         (Code::BlocksLost, Code::BlocksCorrupt) => status.nodes.len() == 1,
         (Code::DataUnreadable | Code::BlocksLost, Code::BackupFailing | Code::ProtectionLagging) => {
-            reports(ErrorCode::LostBlock)
+            reports(ErrorCode::Unreadable)
         }
         (Code::DataDirFull, Code::BackupFailing | Code::SnapshotsFailing | Code::JobFailed) => {
             reports(ErrorCode::DataDirFull)
@@ -195,7 +195,7 @@ mod tests {
     fn failure_belongs_to_a_cause_by_its_code_and_never_by_its_wording() {
         let cause = || at(1, Code::DataUnreadable, "", "");
         let failing = |summary: &'static str| at(2, Code::BackupFailing, "p", summary);
-        assert_eq!(groups(vec![cause(), reporting(failing(""), &[ErrorCode::LostBlock])]).len(), 1);
+        assert_eq!(groups(vec![cause(), reporting(failing(""), &[ErrorCode::Unreadable])]).len(), 1);
         assert_eq!(groups(vec![cause(), failing("no reachable intact replica")]).len(), 2);
     }
 
@@ -254,7 +254,7 @@ mod tests {
             [at(1, Code::DataUnreadable, "", ""), reporting(at(2, Code::BackupFailing, "p", ""), &[ErrorCode::Site])],
             [
                 at(1, Code::BackupPartial, "p", ""),
-                reporting(at(1, Code::BackupWarning, "p", ""), &[ErrorCode::Backup, ErrorCode::LostBlock]),
+                reporting(at(1, Code::BackupWarning, "p", ""), &[ErrorCode::Backup, ErrorCode::Unreadable]),
             ],
             [at(1, Code::VolumeFull, "a:/1", ""), at(1, Code::VolumeNearlyFull, "a:/2", "")],
         ];

@@ -7,7 +7,7 @@ use namespace::{Failure, View};
 use parking_lot::Mutex;
 use types::problem::{Problem, Remedy, Span};
 use types::{FileKind, Health, Lin, Revision, Timestamp, text};
-use wire::{AlertCode, JobName, v1};
+use wire::{AlertCode, ErrorCode, JobName, v1};
 
 use crate::exposure::{Detail, ExposureCache};
 use crate::ransomware::Findings;
@@ -112,7 +112,7 @@ fn of_sites(view: &View) -> Result<Vec<v1::Alert>, StateError> {
         if !problems.is_empty() {
             let summary = text!("Site {}: {}.", Span::site(&site.name), Problem::join(problems.clone(), "; ").text);
             let is_only_unverified = problems.len() == 1 && verification.failure.is_some();
-            let causes = Vec::from_iter(is_only_unverified.then(|| unreachable(&site.name).key()));
+            let causes = Vec::from_iter(is_only_unverified.then(|| AlertCode::SiteUnreachable.key(&site.name)));
             alerts.push(v1::Alert { causes, ..AlertCode::SiteDamaged.alert(&site.name, summary).reporting(&problems) });
         }
     }
@@ -153,7 +153,7 @@ fn of_schedule(status: &ScheduleStatus) -> Vec<v1::Alert> {
     };
     let since = status.timing.overdue_since.filter(|_| status.health == Health::Overdue);
     // The sites explain an alert only if they explain all of it.
-    let sites = status.failed_sites.iter().map(|site| Some(site.cause()?.alert(&site.name, "").key()));
+    let sites = status.failed_sites.iter().map(|site| Some(site.cause()?.key(&site.name)));
     let sites: Option<Vec<_>> = sites.collect();
     let causes = |is_explained: bool| sites.clone().filter(|_| is_explained).unwrap_or_default();
     let mut alerts = Vec::new();
@@ -185,11 +185,11 @@ fn of_exposure(exposure: &v1::Exposure, schedules: &[ScheduleStatus]) -> Option<
     }
     if let Some(problem) = exposure.problem.as_ref().map(Problem::from) {
         let summary = text!("Policy {} at site {}: {}.", Span::policy(policy), Span::site(site), problem.text.clone());
-        // Only a journal that cannot be written or is behind has a more specific code, and may be held up by its site.
-        let is_stalled = wire::ErrorCode::of(&problem) != wire::ErrorCode::Exposure;
+        // Only a journal that cannot be written or is behind may be held up by its site.
+        let is_stalled = !matches!(ErrorCode::of(&problem), ErrorCode::Exposure | ErrorCode::Unreadable);
         let alert = AlertCode::ProtectionLagging.alert(&subject, summary).reporting(&[problem]);
         let causes = [AlertCode::SiteUnreachable, AlertCode::SiteFull].into_iter().filter(|_| is_stalled);
-        return Some(v1::Alert { causes: causes.map(|code| code.alert(site, "").key()).collect(), ..alert });
+        return Some(v1::Alert { causes: causes.map(|code| code.key(site)).collect(), ..alert });
     }
     let status = status?;
     let has_schedule = status.schedule.spec.expression.is_some();

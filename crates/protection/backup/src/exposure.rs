@@ -110,7 +110,8 @@ fn describe(
                 .or_code(wire::ErrorCode::Site),
         ),
         (_, Some(point)) if position.is_some() && !point.unreadable.is_empty() => Some(
-            text!("the journal lacks extents that the cluster cannot read: {}", point.unreadable.len())
+            wire::ErrorCode::Unreadable
+                .problem(text!("the journal lacks extents that the cluster cannot read: {}", point.unreadable.len()))
                 .remedy(Remedy::list_unreadable_files()),
         ),
         _ => {

@@ -142,7 +142,7 @@ impl FailedSite {
         Ok(failed)
     }
 
-    /// Returns the kind of alert about the site that explains the failure. A job keeps only the text of its error.
+    /// Returns the kind of alert about the site that explains the failure.
     pub fn cause(&self) -> Option<AlertCode> {
         match ErrorCode::of(&self.reason) {
             ErrorCode::SiteFull => Some(AlertCode::SiteFull),
