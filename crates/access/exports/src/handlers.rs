@@ -293,7 +293,8 @@ fn remaining_list(view: &View, name: &str) -> Result<Option<String>> {
 fn new_export(request: &v1::Export, id: u64) -> Result<Export, Failure> {
     // SMB clients send composed characters, whereas text from a Mac may have decomposed ones.
     let name = ComposingNormalizerBorrowed::new_nfc().normalize(&request.name).into_owned();
-    smb::check_export_name(&name).map_err(|rule| invalid_setting(format!("invalid export name: {rule}")))?;
+    smb::check_export_name(&name)
+        .map_err(|rule| invalid_setting(format!("invalid export name: {rule}")).with("setting", "name"))?;
     check_path(&request.path)?;
     Ok(Export { id, name, ..parse_settings(request)? })
 }

@@ -62,7 +62,7 @@ pub fn check_name(what: &str, name: &str) -> Result<(), Failure> {
         return Ok(());
     }
     let rule = "letters, digits or `._-@`, starting with a letter or digit";
-    Err(invalid_setting(format!("invalid {what} name: use 1 to {NAME_LENGTH_MAX} {rule}")))
+    Err(invalid_setting(format!("invalid {what} name: use 1 to {NAME_LENGTH_MAX} {rule}")).with("setting", "name"))
 }
 
 /// Returns the error for a request whose list `field` has `value` items, which is outside the permitted range.

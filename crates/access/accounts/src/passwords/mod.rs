@@ -253,15 +253,16 @@ impl Passwords {
 /// Checks the length and content of a new password. A sign-in does not apply these rules, so older passwords keep
 /// working.
 pub fn check_rules(name: &str, password: &str) -> Result<(), Failure> {
+    let refuse = |rule: &str| Err(invalid_setting(format!("a password must {rule}")).with("setting", "password"));
     if !(LENGTH_MIN..=LENGTH_MAX).contains(&password.chars().count()) {
-        return Err(invalid_setting(format!("a password must have {LENGTH_MIN} to {LENGTH_MAX} characters")));
+        return refuse(&format!("have {LENGTH_MIN} to {LENGTH_MAX} characters"));
     }
     if password.contains('\0') {
-        return Err(invalid_setting("a password must not contain NUL"));
+        return refuse("not contain NUL");
     }
     let folded = Zeroizing::new(password.to_lowercase());
     if name.len() >= FORBIDDEN_NAME_LENGTH_MIN && has_word(&folded, &name.to_lowercase()) {
-        return Err(invalid_setting("a password must not contain the user's name as a word"));
+        return refuse("not contain the user's name as a word");
     }
     Ok(())
 }

@@ -296,13 +296,25 @@ impl ClusterView {
             _ => "the only replica or an essential shard",
         };
         let text = text!(
-            "node {} has {} of the data of some files, and cannot serve it. Without that disk \
-             those files are lost, unless a backup has them: bring it back if you can",
-            Span::node(&self.node.name),
+            "{} has {} of the data of some files, and cannot serve it. Without it those files are lost, unless a \
+             backup has them: bring it back if you can",
+            self.name_of_failed(failed),
             what
         );
         let problem = text.remedy(Remedy::list_unreadable_files()).remedy(Remedy::give_up_data());
         Err(refusal(ErrorCode::LastReplicas, problem))
+    }
+
+    /// Names failed volumes by their directories, or only their node if it reports none.
+    fn name_of_failed(&self, failed: &BTreeSet<VolumeId>) -> Text {
+        let status = self.statuses.iter().find(|status| node_id(status) == self.node.id);
+        let is_named = |disk: &&v1::FailedVolume| {
+            !disk.dir.is_empty() && disk.volume.parse::<VolumeId>().is_ok_and(|volume| failed.contains(&volume))
+        };
+        let disks = status.into_iter().flat_map(|status| &status.failed_volumes).filter(is_named);
+        let disks = Text::join(disks.map(|disk| Span::disk(&disk.dir)), " or ");
+        let node = text!("node {}", Span::node(&self.node.name));
+        if disks.is_empty() { node } else { text!("the disk {} of {}", disks, node) }
     }
 
     /// Returns the update that puts the node into maintenance. It also rewrites the states of the other nodes, so that
