@@ -147,16 +147,22 @@ fn of_jobs(view: &View, now: Timestamp) -> Result<Vec<v1::Alert>, ClusterError> 
         let code = if is_partial { AlertCode::JobPartial } else { AlertCode::JobFailed };
         let problems = Vec::from_iter(job.problems.iter().map(Problem::from));
         let summary = text!("Job {}: {}.", Span::job(&job.name), Problem::join(problems.clone(), "; ").text);
-        code.alert(&job.name, summary).since(job.end_time).reporting(&problems)
+        let alert = code.alert(&job.name, summary).since(job.end_time).reporting(&problems);
+        // The job's own problems advise its dismissal too, which cures nothing.
+        let mut remedies = alert.typed_remedies();
+        remedies.sort_by_key(|remedy| *remedy == Remedy::dismiss_job(&job.name));
+        alert.with_remedies(remedies)
     };
     Ok(jobs.iter().filter(|job| !job.problems.is_empty()).map(alert).collect())
 }
 
 fn of_tiering(view: &View) -> Result<Vec<v1::Alert>, ClusterError> {
+    let sites = view.sites()?;
     let alert = |(subject, problem): (String, v1::Problem)| {
         let problem = Problem::from(problem);
         let summary = text!("The tiering of {} fails: {}.", Span::value(&subject), problem.text.clone());
-        AlertCode::TieringFailing.alert(&subject, summary).reporting(&[problem])
+        let tests = sites.iter().map(|site| Remedy::test_site(&site.name));
+        AlertCode::TieringFailing.alert(&subject, summary).preferring(tests).reporting(&[problem])
     };
     Ok(tiering::status(view, |_| true)?.problems.into_iter().map(alert).collect())
 }

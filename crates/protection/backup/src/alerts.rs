@@ -104,7 +104,9 @@ fn of_sites(view: &View) -> Result<Vec<v1::Alert>, StateError> {
         }
         let space = SiteSpace::of(view, site.id)?;
         alerts.extend(space.alerts(&site.name, history.next_purge));
-        alerts.extend(SiteUpkeep::of(view, site.id)?.alerts(&site.name, view.state_time()));
+        let upkeep = SiteUpkeep::of(view, site.id)?;
+        alerts.extend(upkeep.space_alert(&site.name, history.has_object_lock));
+        alerts.extend(upkeep.prune_alert(&site.name, &view.policies_at(site.id)?, view.state_time()));
         let verification = Verification::of(view, &site)?;
         alerts.extend(verification.lock_alert(&site.name));
         let mut problems = verification.problems(&site.name);
@@ -166,6 +168,7 @@ fn of_schedule(status: &ScheduleStatus) -> Vec<v1::Alert> {
     if !status.warnings.is_empty() {
         let alert = AlertCode::BackupWarning
             .alert(name, text!("{}: {}.", named, Problem::join(status.warnings.clone(), "; ").text))
+            .with_remedies([Remedy::list_policy_jobs(name), Remedy::run_backup(name)])
             .reporting(&status.warnings);
         let is_of_sites = status.last_backup.as_ref().is_none_or(|job| job.totals.warnings.is_empty());
         alerts.push(v1::Alert { causes: causes(is_of_sites), ..alert });
@@ -187,7 +190,8 @@ fn of_exposure(exposure: &v1::Exposure, schedules: &[ScheduleStatus]) -> Option<
         let summary = text!("Policy {} at site {}: {}.", Span::policy(policy), Span::site(site), problem.text.clone());
         // Only a journal that cannot be written or is behind may be held up by its site.
         let is_stalled = !matches!(ErrorCode::of(&problem), ErrorCode::Exposure | ErrorCode::Unreadable);
-        let alert = AlertCode::ProtectionLagging.alert(&subject, summary).reporting(&[problem]);
+        let alert = AlertCode::ProtectionLagging.alert(&subject, summary);
+        let alert = alert.preferring(is_stalled.then(|| Remedy::test_site(site))).reporting(&[problem]);
         let causes = [AlertCode::SiteUnreachable, AlertCode::SiteFull].into_iter().filter(|_| is_stalled);
         return Some(v1::Alert { causes: causes.map(|code| code.key(site)).collect(), ..alert });
     }

@@ -7,7 +7,7 @@ use namespace::{StoreError, View};
 use repo::{LockState, Replacement, SweepReport, Writer};
 use serde::{Deserialize, Serialize};
 use types::problem::{Remedy, Span, Text};
-use types::{Condition, Record, RecordUpdate, SiteId, Stored, Timestamp, rounded_bytes, text};
+use types::{Condition, PolicyTarget, Record, RecordUpdate, SiteId, Stored, Timestamp, rounded_bytes, text};
 use wire::{AlertCode, v1};
 
 /// A result whose error is a [`StateError`], unless it names another.
@@ -75,12 +75,14 @@ impl SiteUpkeep {
         }
     }
 
-    /// Returns the alerts at the state time `now`.
-    pub fn alerts(&self, site: &str, now: Timestamp) -> Vec<v1::Alert> {
+    /// Returns the alert about space that deletions have not freed.
+    pub fn space_alert(&self, site: &str, has_object_lock: bool) -> Option<v1::Alert> {
         let mut causes = Vec::from_iter(self.deferred.clone().map(Text::from));
         let mut remedies = Vec::new();
         if self.deferred.is_some() {
-            remedies.extend([Remedy::wait_for_locks(), Remedy::sweep_site(site)]);
+            remedies.extend(has_object_lock.then(Remedy::wait_for_locks));
+            // A sweep works without the cluster, which learns of it only by its next prune.
+            remedies.extend([Remedy::sweep_site(site), Remedy::prune_site(site)]);
         }
         if self.bytes_noncurrent > 0 {
             let bytes = Span::bytes(self.bytes_noncurrent);
@@ -90,15 +92,21 @@ impl SiteUpkeep {
             ));
             remedies.push(Remedy::expire_old_versions());
         }
-        let not_freed = (!causes.is_empty()).then(|| {
+        (!causes.is_empty()).then(|| {
             let summary = text!("Site {}: {}.", Span::site(site), Text::join(causes, "; "));
             AlertCode::SpaceNotFreed.alert(site, summary).with_remedies(remedies)
-        });
-        let overdue = self.kept_out.filter(|since| since.plus(KEPT_OUT_MAX) <= now).map(|since| {
+        })
+    }
+
+    /// Returns the alert about prunes that cannot run, at the state time `now`. The `policies` back up to the site.
+    pub fn prune_alert(&self, site: &str, policies: &[PolicyTarget], now: Timestamp) -> Option<v1::Alert> {
+        self.kept_out.filter(|since| since.plus(KEPT_OUT_MAX) <= now).map(|since| {
             let summary = text!("Unfinished backups have kept prunes from site {} for over a week.", Span::site(site));
-            AlertCode::PruneOverdue.alert(site, summary).since(Some(since.into()))
-        });
-        not_freed.into_iter().chain(overdue).collect()
+            // An interrupted backup counts as unfinished until the next one of its policy has ended.
+            let active = policies.iter().filter(|policy| !policy.spec.schedule.paused);
+            let backups = active.map(|policy| Remedy::run_backup(&policy.spec.name));
+            AlertCode::PruneOverdue.alert(site, summary).preferring(backups).since(Some(since.into()))
+        })
     }
 }
 
