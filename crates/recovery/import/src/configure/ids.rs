@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use backup::{Configuration, NEXT_UID};
 use serde::{Deserialize, Serialize};
+use types::problem::{Problem, Remedy};
 use types::{Condition, FormerId, LocalGroup, LocalUser, Record, RecordUpdate};
 
 use super::Configurer;
@@ -47,8 +48,12 @@ pub async fn check_ids(context: &ImportContext, saved: &Configuration) -> Result
     uids.extend(saved_records::<LocalUser>(saved).map(|(name, user)| (user.run_as.uid, name.to_owned())));
     let mut gids = former_names(saved, FormerId::gid);
     gids.extend(saved_records::<LocalGroup>(saved).map(|(name, group)| (group.gid, name.to_owned())));
-    users.iter().try_for_each(|user| check_id("user", &user.name, user.value.run_as.uid, &uids))?;
-    groups.iter().try_for_each(|group| check_id("group", &group.name, group.value.gid, &gids))
+    users.iter().try_for_each(|user| {
+        check_id("user", &user.name, user.value.run_as.uid, &uids, |name| Remedy::delete_user(name))
+    })?;
+    groups
+        .iter()
+        .try_for_each(|group| check_id("group", &group.name, group.value.gid, &gids, |name| Remedy::delete_group(name)))
 }
 
 fn former_names(saved: &Configuration, parse: fn(&str) -> Option<u32>) -> BTreeMap<u32, String> {
@@ -57,14 +62,14 @@ fn former_names(saved: &Configuration, parse: fn(&str) -> Option<u32>) -> BTreeM
 }
 
 /// `saved` has the names of the backup's accounts of this kind, by ID.
-fn check_id(kind: &str, name: &str, id: u32, saved: &BTreeMap<u32, String>) -> Result<()> {
+fn check_id(kind: &str, name: &str, id: u32, saved: &BTreeMap<u32, String>, delete: fn(&str) -> Remedy) -> Result<()> {
     let collision = saved.iter().find(|(saved_id, saved_name)| (**saved_id == id) != (saved_name.as_str() == name));
     let Some((saved_id, saved_name)) = collision else { return Ok(()) };
     let message = format!(
         "this cluster's {kind} {name:?} with the ID {id} conflicts with the backup's {kind} {saved_name:?} with the ID \
-         {saved_id}: run `holdfast {kind} delete {name}` and repeat the command; create accounts after the recovery"
+         {saved_id}: delete it and repeat the recovery; create accounts afterwards"
     );
-    Err(ImportError::conflict(message))
+    Err(ImportError::conflict(Problem::opaque(message).remedy(delete(name))))
 }
 
 impl Configurer<'_> {

@@ -53,7 +53,7 @@ pub fn continue_alone(view: &View, survivor: NodeId, finding: Finding) -> Result
         } else if !before.fenced {
             let accept_loss = node.volumes.into_iter().collect();
             let state = NodeState { fenced: true, mode: Mode::Removing, health: Health::Out, accept_loss, ..before };
-            let resource = format!("{}: fenced by --force-new-cluster", node.name);
+            let resource = format!("{}: fenced by a forced new cluster", node.name);
             operations.push(states.update(node.id, &state).audited(Action::SetNodeMode, resource).into());
         }
     }
