@@ -52,8 +52,7 @@ impl Usage {
         text!("The quota of {} is {}: {}.", owner, state, Span::value(amounts))
     }
 
-    /// Returns the remedy that doubles each limit that is nearly reached. Its command sets both limits, so a quota that
-    /// lacks a limit in bytes gets none.
+    /// Returns the remedy that doubles each limit that is nearly reached. A quota without a limit in bytes gets none.
     fn raise(&self, owner: &Span) -> Option<Remedy> {
         let Quota { account, limits, used_bytes, used_inodes, .. } = self.quota;
         let raised = |used: u64, limit: u64| {
@@ -61,12 +60,15 @@ impl Usage {
             if is_near { limit.max(used).saturating_mul(2) } else { limit }
         };
         let bytes = raised(used_bytes, limits.bytes?);
-        let inodes = raised(used_inodes, limits.inodes?);
-        let size = exact_size(bytes);
-        Some(match account {
-            Account::Directory(_) => Remedy::raise_directory_quota(&owner.text, size, inodes),
-            Account::User(_) => Remedy::raise_user_quota(&owner.text, size, inodes),
-            Account::Group(_) => Remedy::raise_group_quota(&owner.text, size, inodes),
+        let (name, size) = (&owner.text, exact_size(bytes));
+        // The command replaces both limits, so it must repeat a limit on files.
+        Some(match (account, limits.inodes.map(|limit| raised(used_inodes, limit))) {
+            (Account::Directory(_), None) => Remedy::raise_directory_quota(name, size),
+            (Account::User(_), None) => Remedy::raise_user_quota(name, size),
+            (Account::Group(_), None) => Remedy::raise_group_quota(name, size),
+            (Account::Directory(_), Some(inodes)) => Remedy::raise_directory_limits(name, size, inodes),
+            (Account::User(_), Some(inodes)) => Remedy::raise_user_limits(name, size, inodes),
+            (Account::Group(_), Some(inodes)) => Remedy::raise_group_limits(name, size, inodes),
         })
     }
 }
@@ -154,6 +156,6 @@ mod tests {
         let state = QuotaState::Enforced;
         let quota = Quota { account: Account::User(7), limits, used_bytes: 9 << 30, used_inodes: 3, state };
         let remedy = Usage::nearly_full(&quota).unwrap().raise(&Span::user("ann"));
-        assert_eq!(remedy, Some(Remedy::raise_user_quota("ann", "20GiB", 500)));
+        assert_eq!(remedy, Some(Remedy::raise_user_limits("ann", "20GiB", 500)));
     }
 }

@@ -256,13 +256,22 @@ actions! {
     HealFromSite = heal_from_site(site: Site),
         "Bring the lost data back from the backups at the site {site}. That needs its passphrase.",
         Means::Command("holdfast repo heal --site {site}"), guide: "runbooks.md#lost-blocks";
-    RaiseDirectoryQuota = raise_directory_quota(path: Path, bytes: Value, inodes: Value),
+    RaiseDirectoryQuota = raise_directory_quota(path: Path, bytes: Value),
+        "Raise the quota of {path} to {bytes}.",
+        Means::Command("holdfast quota set {path} --bytes {bytes}");
+    RaiseUserQuota = raise_user_quota(user: User, bytes: Value),
+        "Raise the quota of the user {user} to {bytes}.",
+        Means::Command("holdfast quota set --user {user} --bytes {bytes}");
+    RaiseGroupQuota = raise_group_quota(group: Group, bytes: Value),
+        "Raise the quota of the group {group} to {bytes}.",
+        Means::Command("holdfast quota set --group {group} --bytes {bytes}");
+    RaiseDirectoryLimits = raise_directory_limits(path: Path, bytes: Value, inodes: Value),
         "Raise the quota of {path} to {bytes} and {inodes} files.",
         Means::Command("holdfast quota set {path} --bytes {bytes} --inodes {inodes}");
-    RaiseUserQuota = raise_user_quota(user: User, bytes: Value, inodes: Value),
+    RaiseUserLimits = raise_user_limits(user: User, bytes: Value, inodes: Value),
         "Raise the quota of the user {user} to {bytes} and {inodes} files.",
         Means::Command("holdfast quota set --user {user} --bytes {bytes} --inodes {inodes}");
-    RaiseGroupQuota = raise_group_quota(group: Group, bytes: Value, inodes: Value),
+    RaiseGroupLimits = raise_group_limits(group: Group, bytes: Value, inodes: Value),
         "Raise the quota of the group {group} to {bytes} and {inodes} files.",
         Means::Command("holdfast quota set --group {group} --bytes {bytes} --inodes {inodes}");
     DeleteQuotaFiles = delete_quota_files(),
