@@ -43,8 +43,8 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
 
-use clap::Parser as _;
 use clap::error::ErrorKind as ClapErrorKind;
+use clap::{CommandFactory as _, Parser as _};
 
 use self::cli::{Arguments, Command, EXIT_USAGE};
 pub use self::config::{Config, ConfigError};
@@ -58,6 +58,11 @@ pub use self::lifecycle::repair::RESTART_VARIABLE;
 fn format_level() -> u32 {
     let is_chosen = cfg!(debug_assertions) && std::env::var_os("HOLDFAST_TEST_NEXT_FORMAT_LEVEL").is_some();
     types::encoding::FORMAT_LEVEL + u32::from(cfg!(feature = "next-format-level") || is_chosen)
+}
+
+/// Returns the definition of the command line of `holdfastd`.
+pub fn command() -> clap::Command {
+    Arguments::command()
 }
 
 /// Runs `holdfastd` with the given arguments and returns its exit code.

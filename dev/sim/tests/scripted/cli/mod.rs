@@ -1,5 +1,6 @@
 //! The command line.
 
+mod advice;
 mod every_command;
 mod node_names;
 mod problems;
