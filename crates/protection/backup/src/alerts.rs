@@ -6,7 +6,7 @@ use control::StateError;
 use namespace::{Failure, View};
 use parking_lot::Mutex;
 use types::problem::{Problem, Remedy, Span};
-use types::{FileKind, Health, Lin, Revision, Timestamp, text};
+use types::{FileKind, Health, Lin, Revision, SiteId, Timestamp, text};
 use wire::{AlertCode, ErrorCode, JobName, v1};
 
 use crate::exposure::{Detail, ExposureCache};
@@ -72,7 +72,7 @@ fn of_schedules(view: &View, now: Timestamp, cache: &AlertCache) -> Result<Vec<v
         if failures.any(|failure| failure.cause() == Some(AlertCode::SiteUnreachable))
             || recorded_owner(view, &site)? == Owner::Unknown
         {
-            alerts.push(unreachable(&site.name));
+            alerts.push(ending_with_backup(unreachable(&site.name), view, site.id)?);
         }
     }
     match cache.exposures.exposures(view, now, Detail::Problems) {
@@ -92,6 +92,14 @@ fn unreachable(site: &str) -> v1::Alert {
         .alert(site, text!("Site {} could not be reached, or has refused access.", Span::site(site)))
 }
 
+/// Adds a backup to the remedies of an alert about a site, because only a backup shows that the site works again.
+fn ending_with_backup(alert: v1::Alert, view: &View, site: SiteId) -> Result<v1::Alert, StateError> {
+    let policies = view.policies()?.into_iter();
+    let active = policies.filter(|policy| policy.target(site).is_some() && !policy.spec.schedule.paused);
+    let remedies = alert.typed_remedies().into_iter().chain(active.map(|policy| Remedy::run_backup(policy.spec.name)));
+    Ok(alert.with_remedies(remedies))
+}
+
 fn of_sites(view: &View) -> Result<Vec<v1::Alert>, StateError> {
     let mut alerts = SiteHistory::deletion_alerts(view)?;
     for site in view.sites()? {
@@ -103,7 +111,9 @@ fn of_sites(view: &View) -> Result<Vec<v1::Alert>, StateError> {
             alerts.push(AlertCode::KitOutdated.alert(&site.name, summary));
         }
         let space = SiteSpace::of(view, site.id)?;
-        alerts.extend(space.alerts(&site.name, history.next_purge));
+        for alert in space.alerts(&site.name, history.next_purge) {
+            alerts.push(if alert.is(AlertCode::SiteFull) { ending_with_backup(alert, view, site.id)? } else { alert });
+        }
         let upkeep = SiteUpkeep::of(view, site.id)?;
         alerts.extend(upkeep.space_alert(&site.name, history.has_object_lock));
         alerts.extend(upkeep.prune_alert(&site.name, &view.policies_at(site.id)?, view.state_time()));

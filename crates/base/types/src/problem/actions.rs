@@ -78,8 +78,8 @@ actions! {
          keeps.",
         Means::Manual, guide: "runbooks.md#diverged-metadata";
     ForceNewCluster = force_new_cluster(),
-        "Only if most nodes are lost for good: stop all nodes, and start the one with the newest metadata as a new \
-         cluster. Changes that had not reached it are lost.",
+        "Only if most nodes are lost for good, or all run and still elect no leader: stop all nodes, and start the one \
+         with the newest metadata as a new cluster. Changes that had not reached it are lost.",
         Means::Command("holdfastd --force-new-cluster"), destructive: true, guide: "runbooks.md#lost-quorum";
     BackUpReadableFiles = back_up_readable_files(), "Back up the files that can still be read.",
         Means::Manual, guide: "runbooks.md#damaged-metadata";
@@ -381,6 +381,8 @@ actions! {
     RepeatSiteMove = repeat_site_move(site: Site),
         "Repeat the move of the site {site}, so that its former place points to the new one.",
         Means::Manual, guide: "sites.md";
+    RepeatDrill = repeat_drill(site: Site), "Then repeat the restore drill with the recovery kit of the site {site}.",
+        Means::Command("holdfast repo drill --kit FILE");
     EnlargeSite = enlarge_site(site: Site), "Give the site {site} more space, or have its policies keep fewer backups.",
         Means::Manual, guide: "runbooks.md#a-full-site";
     PruneSite = prune_site(site: Site), "Free the space of the expired backups at the site {site}.",
@@ -615,8 +617,8 @@ actions! {
         Means::Command("holdfast billing update --enable");
     RenewUser = renew_user(user: User), "Issue a new certificate for {user}, and hand it over.",
         Means::Command("holdfast user renew {user} --output DIR");
-    ExtendAccount = extend_account(user: User), "Extend the account of {user} by a year.",
-        Means::Command("holdfast user update {user} --valid-for 365d");
+    ExtendAccount = extend_account(user: User), "Extend the account of {user} by a year, and let its certificates last that long.",
+        Means::Command("holdfast user update {user} --valid-for 365d --certificate-lifetime 365d");
     RevokeUser = revoke_user(user: User), "If {user} no longer needs access, revoke the certificates.",
         Means::Command("holdfast user revoke {user}");
     RestoreDirectory = restore_directory(snapshot: Snapshot, path: Path),

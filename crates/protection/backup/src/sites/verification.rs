@@ -340,7 +340,11 @@ impl Verification {
             .remedy(verify())
         });
         let drill = self.drill.as_ref().and_then(|drill| drill.failure.as_ref());
-        let drill = drill.map(|reason| text!("the last restore drill failed: {}", Span::detail(reason)).into());
+        let drill = drill.map(|reason| {
+            text!("the last restore drill failed: {}", Span::detail(reason))
+                .remedy(verify())
+                .remedy(Remedy::repeat_drill(site))
+        });
         let metadata = self.damaged_metadata.iter().map(Problem::opaque);
         let damage = [suspected, lost, tiered, read, missing, head, drill].into_iter().flatten().chain(metadata);
         failure.chain(damage).map(|problem| problem.or_code(wire::ErrorCode::Verification)).collect()

@@ -216,14 +216,14 @@ async fn interrupted_deletion_from_a_full_site_is_reported_until_it_is_repeated(
     cluster.decorate_site(|inner| Arc::new(Gate::full("")).wrap(outage.wrap(inner)));
     let damage = || {
         let alerts = backup::alerts(&cluster.view(), cluster.view().state_time(), &backup::AlertCache::default());
-        alerts.into_iter().find(|alert| alert.code == "site_damaged").map(|alert| alert.summary)
+        alerts.into_iter().find(|alert| alert.code == "site_damaged").map(|alert| alert.remedy)
     };
 
     maintainer.edit(old.site, old.epoch, backup::Edit::Delete).await.unwrap_err();
     assert!(stored_bytes(&cluster).await < 300_000);
     assert_eq!(cluster.repository().await.backups().len(), 2);
     let command = format!("holdfast backup delete {} --site offsite", old.epoch);
-    assert!(damage().is_some_and(|summary| summary.contains(&command)), "{:?}", damage());
+    assert!(damage().is_some_and(|remedy| remedy.contains(&command)), "{:?}", damage());
 
     outage.open();
     maintainer.edit(old.site, old.epoch, backup::Edit::Delete).await.unwrap();

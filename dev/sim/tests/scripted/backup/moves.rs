@@ -322,7 +322,7 @@ fn move_reads_within_the_limit_before_it_locks_and_leaves_its_pointer_after_any_
         cli.ok("job cancel move-1");
         fs::rename(cluster.path("unplugged"), cluster.path("disk")).unwrap();
         bucket.accept_all();
-        cli.run("status").assert_stdout("repeat `holdfast site move`");
+        cli.run("status").assert_stdout("Repeat the move of the site cloud");
         assert_eq!(cli.json(command)["left_pointer"], true);
         cli.fails("repo list --kit DIR/kit --credentials-file DIR/credentials", "has moved to file://");
         cli.fails(command, "already at");

@@ -226,7 +226,7 @@ fn unreadable_file_yields_a_partial_backup() {
             f.cli.run(&format!("--json {command}")).assert_stdout("/d/corrupt");
             let viewed =
                 f.cluster.cli_without_cluster().run(&format!("--config DIR/vera/config.toml --json {command}"));
-            let viewed = viewed.assert_stdout("some files").text();
+            let viewed = viewed.assert_stdout("[hidden path]").text();
             assert!(!viewed.contains("/d/corrupt") && !viewed.contains("salaries"), "{command}: {viewed}");
         }
         assert!(f.cli.ok("backup list").contains("partial") && f.cli.ok("job list").contains("partial"));

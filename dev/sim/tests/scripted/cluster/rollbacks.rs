@@ -397,7 +397,7 @@ pub fn rolled_back_voter_elects_no_leader_that_lacks_a_file() {
     assert_ne!(listed.code, Some(0), "{listed:?}");
     assert!(cluster.node(3).log().contains("the data directory is an older copy"));
     let status = cluster.cli(2).run("status").text();
-    assert!(status.contains("older copy on n3") && status.contains("every voter"), "{status}");
+    assert!(status.contains("older copy on n3") && status.contains("Start n1"), "{status}");
 
     // Reconciliation needs a leader, and then cannot finish while the segments cannot be listed.
     let segments = cluster.path("n3/volume/segments");
