@@ -39,7 +39,7 @@ pub struct SharesConfig {
 }
 
 impl Default for LimitsConfig {
-    /// A busy mount has one session, up to 17 connections to a node, and about 64 MiB in flight.
+    /// A busy mount has one session, up to 81 connections to a node, and up to 120 MiB in flight.
     fn default() -> Self {
         Self {
             connections: SharesConfig { per_user: 1024, per_address: 2048, total: 8192 },
