@@ -30,8 +30,6 @@ const HUGE_PAGE_BYTES: usize = 2 << 20;
 /// The most memory that waits for reuse. It must exceed the 48 MiB that a volume completes at once, because the next blocks
 /// have other lengths.
 const IDLE_BYTES_MAX: usize = 128 << 20;
-/// One larger buffer of up to this size waits apart from the others, which it would displace. A backup's objects are such buffers.
-const OVERSIZED_BYTES_MAX: usize = 96 << 20;
 /// Memory returns to the kernel after it has been idle for one to two of these intervals.
 const RELEASE_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -252,7 +250,6 @@ impl Mapping {
 /// The mappings that wait for reuse. Mapping and unmapping happen outside the lock.
 struct Pool {
     idle: Mutex<Idle>,
-    oversized: Mutex<Option<Mapping>>,
 }
 
 struct Idle {
@@ -275,7 +272,7 @@ impl Idle {
 
 impl Pool {
     const fn new() -> Self {
-        Self { idle: Mutex::new(Idle { mappings: VecDeque::new(), bytes: 0, unused: 0 }), oversized: Mutex::new(None) }
+        Self { idle: Mutex::new(Idle { mappings: VecDeque::new(), bytes: 0, unused: 0 }) }
     }
 
     fn buffer(&'static self, length: usize) -> Buffer {
@@ -294,9 +291,6 @@ impl Pool {
 
     /// Takes the most recently used mapping of a capacity, which is the most likely to be in the processor's cache.
     fn take(&self, capacity: usize) -> Option<Mapping> {
-        if capacity > IDLE_BYTES_MAX {
-            return self.oversized.lock().take_if(|mapping| mapping.capacity == capacity);
-        }
         let mut idle = self.idle.lock();
         let index = idle.mappings.iter().rposition(|mapping| mapping.capacity == capacity)?;
         idle.remove(index)
@@ -305,9 +299,6 @@ impl Pool {
     /// Keeps a mapping. The oldest ones make room for it, so that the pool follows the sizes in demand.
     fn put(&self, mapping: Mapping) {
         if mapping.capacity > IDLE_BYTES_MAX {
-            if mapping.capacity <= OVERSIZED_BYTES_MAX {
-                let _replaced = self.oversized.lock().replace(mapping);
-            }
             return;
         }
         let mut evicted = Vec::new();
@@ -320,9 +311,8 @@ impl Pool {
         drop(idle);
     }
 
-    /// Unmaps what has been idle since the last call, and the oversized mapping.
+    /// Unmaps what has been idle since the last call.
     fn release_unused(&self) {
-        let _oversized = self.oversized.lock().take();
         let mut released = Vec::new();
         let mut idle = self.idle.lock();
         while idle.unused > 0 {
@@ -415,17 +405,6 @@ mod tests {
         assert_eq!(idle_bytes(pool), IDLE_BYTES_MAX);
         drop(pool.buffer(2 * MIB));
         assert_eq!(idle_bytes(pool), IDLE_BYTES_MAX - 6 * MIB);
-    }
-
-    #[test]
-    fn one_oversized_buffer_is_reused_and_displaces_no_other() {
-        let pool = pool();
-        drop(pool.buffer(MIB));
-        pool.buffer(72 * MIB).extend_from_slice(&[7]);
-        assert_eq!(pool.buffer(72 * MIB).memory[0], 7);
-        assert_eq!(idle_bytes(pool), MIB);
-        pool.release_unused();
-        assert_eq!(pool.buffer(72 * MIB).memory[0], 0);
     }
 
     #[test]
