@@ -28,7 +28,7 @@ const POOLED_BYTES_MIN: usize = 128 << 10;
 /// The size of a transparent huge page on x86-64, and on AArch64 with pages of 4 KiB.
 const HUGE_PAGE_BYTES: usize = 2 << 20;
 /// The most memory that waits for reuse. It must exceed the 48 MiB that a volume completes at once, because the next blocks
-/// have other lengths.
+/// have other lengths. It must also hold the 80 MiB of a backup's object.
 const IDLE_BYTES_MAX: usize = 128 << 20;
 /// Memory returns to the kernel after it has been idle for one to two of these intervals.
 const RELEASE_INTERVAL: Duration = Duration::from_secs(5);
