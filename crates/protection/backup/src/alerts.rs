@@ -118,7 +118,9 @@ fn of_sites(view: &View) -> Result<Vec<v1::Alert>, StateError> {
         alerts.extend(upkeep.space_alert(&site.name, history.has_object_lock));
         alerts.extend(upkeep.prune_alert(&site.name, &view.policies_at(site.id)?, view.state_time()));
         let verification = Verification::of(view, &site)?;
-        alerts.extend(verification.lock_alert(&site.name));
+        // Each commit makes the leader try again, which it otherwise does only after some minutes.
+        let unextended = verification.lock_alert(&site.name);
+        alerts.extend(unextended.map(|alert| ending_with_backup(alert, view, site.id)).transpose()?);
         let mut problems = verification.problems(&site.name);
         problems.extend(space.damage(&site.name));
         if !problems.is_empty() {

@@ -257,7 +257,7 @@ alert_codes! {
         |job| [show_job(job), dismiss_job(job)];
     LocksNotExtended = "locks_not_extended", Warning, Site,
         "Once the locks expire, whoever has the site's credentials can destroy its backups.",
-        |site| [allow_retention(site), verify_site(site)];
+        |site| [allow_retention(site)];
     PruneOverdue = "prune_overdue", Warning, Site,
         "Expired backups keep their space.",
         |site| [prune_site(site), list_jobs()];
