@@ -15,7 +15,7 @@ from functools import partial
 from pathlib import Path
 
 from harness import file_servers, systems
-from harness.cluster import wait_until
+from harness.cluster import scrape, wait_until
 from harness.nas import mount, nfs, remote, smb
 from harness.nas.remote import LOCAL
 from harness.nas.rows import (
@@ -35,6 +35,7 @@ from harness.workload import fsync
 
 NODES = 3
 READERS = 3
+METRICS_PORT = 7401
 NFS_EXPORT = "nfs"
 # The pause after each small request.
 PROBE_SECONDS = 0.002
@@ -101,18 +102,21 @@ class Office:
             yield client
 
     def counters(self, name):
-        return [self.cluster.metric(host, f"holdfast_{name}_total") for host in self.cluster.hosts]
+        scrapes = [self.cluster.network.call_on(host, partial(scrape, METRICS_PORT)) for host in self.cluster.hosts]
+        return [sum(value for key, value in samples.items() if key.startswith(f"holdfast_{name}_total")) for samples in scrapes]
 
-    @contextmanager
-    def replicating(self, size):
-        """Ends once every node has stored another `size` bytes, and nothing is left to repair."""
+    def replicate(self, size, write):
+        """Calls `write`, and returns the time at which every node had stored another `size` bytes, with nothing left to repair."""
 
-        def is_stored():
-            return all(now - then >= size for now, then in zip(self.counters("volume_put_bytes"), before))
+        def end_time():
+            is_stored = all(now - then >= size for now, then in zip(self.counters("volume_put_bytes"), before))
+            # Starting the command that confirms this is no part of the write.
+            asked = time.monotonic()
+            return is_stored and self.cluster.is_settled() and asked
 
         before = self.counters("volume_put_bytes")
-        yield
-        wait_until(lambda: is_stored() and self.cluster.is_settled(), "all replicas", seconds=600)
+        write()
+        return wait_until(end_time, "all replicas", seconds=600, interval=0.02)
 
 
 @contextmanager
@@ -146,13 +150,12 @@ class LinkWorkloads:
         return self.read() if name in READ_ROWS else getattr(self, work)(protocol)
 
     def in_links(self, size, transfer):
-        """Times a transfer of `size` bytes, and returns its speed as a multiple of one link's."""
+        """Times a transfer of `size` bytes, and returns its speed as a multiple of one link's. `transfer` returns its end time."""
         office = self.office
         sent, repaired = office.lan.sent_bytes(), sum(office.counters("node_repaired_bytes"))
         with office.lan.limited(self.rate):
             begun = time.monotonic()
-            transfer()
-            seconds = time.monotonic() - begun
+            seconds = transfer() - begun
         shares = ", ".join(f"{(office.lan.sent_bytes()[host] - sent[host]) / size:.2f}" for host in office.cluster.hosts)
         repaired = sum(office.counters("node_repaired_bytes")) - repaired
         print(f"{size // MIB} MiB in {seconds:.2f} s; the nodes sent {shares} times that, and repaired {repaired / MIB:.0f} MiB", file=sys.stderr)
@@ -160,8 +163,7 @@ class LinkWorkloads:
 
     def write(self, protocol):
         def transfer():
-            with self.office.replicating(self.size):
-                put_large(client, f"/{protocol}-large")
+            return self.office.replicate(self.size, partial(put_large, client, f"/{protocol}-large"))
 
         create_large(self.size)
         with self.office.client(protocol, self.hosts[0]) as client:
@@ -175,14 +177,22 @@ class LinkWorkloads:
 
     def read(self):
         """Each mount reads a file of its own. The nodes keep their caches, because they share one disk."""
-        contents = {f"read-{host}": os.urandom(self.size) for host in self.hosts}
-        with self.office.mount(self.hosts[0]) as writer, self.office.replicating(self.size * READERS):
+
+        def write():
             for name, content in contents.items():
                 mount.write_stream(writer.path / name, content)
                 fsync(writer.path / name)
+
+        def transfer():
+            check(all(pool.map(mount.has_content, paths, contents.values())), "a file")
+            return time.monotonic()
+
+        contents = {f"read-{host}": os.urandom(self.size) for host in self.hosts}
+        with self.office.mount(self.hosts[0]) as writer:
+            self.office.replicate(self.size * READERS, write)
         with ExitStack() as stack, ThreadPoolExecutor(READERS) as pool:
             paths = [stack.enter_context(self.office.mount(host)).path / name for host, name in zip(self.hosts, contents)]
-            return self.in_links(self.size * READERS, lambda: check(all(pool.map(mount.has_content, paths, contents.values())), "a file"))
+            return self.in_links(self.size * READERS, transfer)
 
     def latency(self, protocol):
         """The small reads come from another process on the same mount, or from another host on the same share."""
