@@ -324,7 +324,7 @@ actions! {
     RaiseQuota = raise_quota(), "Raise the quota, or delete files that count towards it.",
         Means::Command("holdfast quota set PATH --bytes SIZE");
     RemoveDirectory = remove_directory(), "Move that directory away, or remove it, and restore again.",
-        Means::Command("holdfast fs rm -r PATH");
+        Means::Command("holdfast fs rm -r PATH"), destructive: true;
     DeleteSnapshot = delete_snapshot(snapshot: Snapshot),
         "Delete the snapshot {snapshot}, which frees the space that only it keeps.",
         Means::Command("holdfast snapshot delete {snapshot}");
@@ -344,7 +344,7 @@ actions! {
     ListQuotas = list_quotas(), "Look at the quotas, and raise the one that is exhausted.",
         Means::Command("holdfast quota list");
     RollBackPath = roll_back_path(), "To replace it instead, roll it back to the snapshot.",
-        Means::Command("holdfast snapshot rollback SNAPSHOT PATH");
+        Means::Command("holdfast snapshot rollback SNAPSHOT PATH"), destructive: true;
     ListOpenFiles = list_open_files(), "List the open files, with the IDs of those who have them open.",
         Means::Command("holdfast fs open");
     CloseOpenFile = close_open_file(holder: Value), "Close the files that {holder} has open.",
@@ -536,7 +536,7 @@ actions! {
     ForcePromotion = force_promotion(), "Only if the new primary is lost for good, make this cluster writable again.",
         Means::Command("holdfast cluster promote --force"), destructive: true, guide: "standby.md";
     OverwriteFiles = overwrite_files(), "To replace the files that are there, choose to overwrite them.",
-        Means::Option { subcommand: "restore", option: "--overwrite" };
+        Means::Option { subcommand: "restore", option: "--overwrite" }, destructive: true;
     RestoreEarlierPoint = restore_earlier_point(time: Value), "Restore the last recovery point before the gap.",
         Means::Option { subcommand: "restore", option: "--at {time}" };
     ListBackupFiles = list_backup_files(), "List the files in the backup.",
@@ -555,7 +555,7 @@ actions! {
     RestorePath = restore_path(), "Restore the missing paths from a backup into this cluster.",
         Means::Command("holdfast restore --kit KIT --backup NUMBER --path PATH --to-cluster PATH");
     RestoreOverPath = restore_over_path(), "Restore the path from a backup, over what is there.",
-        Means::Command("holdfast restore --kit KIT --path PATH --to-cluster PATH --overwrite");
+        Means::Command("holdfast restore --kit KIT --path PATH --to-cluster PATH --overwrite"), destructive: true;
     RestoreUnfinishedBackup = restore_unfinished_backup(),
         "If a backup was unfinished, restore its files to a local directory.",
         Means::Command("holdfast restore --kit FILE --partial DIR");

@@ -59,6 +59,16 @@ fn templates_use_exactly_the_parameters_of_their_action() {
 }
 
 #[test]
+fn actions_that_replace_or_give_up_files_are_destructive() {
+    const SIGNS: [&str; 4] = ["snapshot rollback", "fs rm", "--overwrite", "--accept-loss"];
+    for definition in Action::ALL.iter().map(|action| action.definition()) {
+        let (Means::Command(shell) | Means::Option { option: shell, .. }) = definition.means else { continue };
+        let loses_files = SIGNS.iter().any(|sign| shell.contains(sign)) && !shell.contains("--dry-run");
+        assert!(definition.is_destructive || !loses_files, "{}", definition.name);
+    }
+}
+
+#[test]
 fn descriptions_suit_the_console() {
     for definition in Action::ALL.iter().map(|action| action.definition()) {
         let is_for_shell = ["`", "--", "docs/"].iter().any(|sign| definition.description.contains(sign));
