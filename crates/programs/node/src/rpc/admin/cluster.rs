@@ -126,12 +126,12 @@ impl Cluster for AdminService {
     async fn status(&self, request: Request<v1::ClusterStatusRequest>) -> RpcResult<v1::ClusterStatus> {
         let scope = if is_from_node(&request) { Scope::ThisNode } else { Scope::AllNodes };
         let member = self.daemon.member()?;
-        let mut status = match cluster_status(&member.survey, &member.identity, scope).await {
+        let status = match cluster_status(&member.survey, &member.identity, scope).await {
             Ok(status) => Box::pin(member.alerts.explain(status)).await?,
             Err(error) => member.alerts.of_damage().ok_or(error)?,
         };
-        status.alerts = status.alerts.into_iter().map(|alert| Redaction::of(&request).alert(alert)).collect();
-        Ok(Response::new(status))
+        // Another node needs the errors, to show them to its own operators.
+        Ok(Response::new(if is_from_node(&request) { status } else { Redaction::of(&request).status(status) }))
     }
 }
 

@@ -46,6 +46,10 @@ impl Redaction {
         })
     }
 
+    pub fn status(self, message: v1::ClusterStatus) -> v1::ClusterStatus {
+        self.apply(message, cluster_status)
+    }
+
     pub fn alert(self, alert: v1::Alert) -> v1::Alert {
         if self.hides_names { alert.for_viewer() } else { alert }
     }
@@ -57,6 +61,18 @@ macro_rules! rebuild {
         let v1::$name { $($kept,)* $($($field,)+)? } = $message;
         v1::$name { $($kept,)* $($($field: $redact($field),)+)? }
     }};
+}
+
+/// The nodes report the same errors that the alerts quote, so those are hidden in both places.
+fn cluster_status(mut status: v1::ClusterStatus) -> v1::ClusterStatus {
+    status.alerts = status.alerts.iter().map(v1::Alert::for_viewer).collect();
+    for node in &mut status.nodes {
+        let errors = node.tasks.iter_mut().map(|task| &mut task.last_error);
+        for error in errors.chain([&mut node.metadata_damage]) {
+            *error = detail(std::mem::take(error));
+        }
+    }
+    status
 }
 
 fn job(mut job: v1::Job) -> v1::Job {
@@ -123,8 +139,7 @@ fn verify(report: v1::VerifyReport) -> v1::VerifyReport {
 }
 
 fn verification(status: v1::SiteVerification) -> v1::SiteVerification {
-    let hide = |reason: String| Text::from(reason).for_viewer().to_string();
-    let redact_drill = |drill| rebuild!(drill => Drill { time, paths, bytes; failure: each(hide) });
+    let redact_drill = |drill| rebuild!(drill => Drill { time, paths, bytes; failure: each(detail) });
     rebuild!(status => SiteVerification {
         site, interval, read_data, verified, data_read, next_run, lost_objects, damaged_files_total, drills_passed, drills_failed,
         pass_duration, accepts_presence, archived_objects, locked_until, lock_mode;
@@ -140,8 +155,7 @@ fn prune(report: v1::PruneReport) -> v1::PruneReport {
 }
 
 fn scrub(report: v1::ScrubReport) -> v1::ScrubReport {
-    let hide = |all: Vec<String>| Vec::from_iter(all.into_iter().map(|one| Text::from(one).for_viewer().to_string()));
-    let of_node = |scrub| rebuild!(scrub => NodeScrub { node, blocks, bytes, metadata_bytes, damaged, missing, repaired, finished; problems: hide });
+    let of_node = |scrub| rebuild!(scrub => NodeScrub { node, blocks, bytes, metadata_bytes, damaged, missing, repaired, finished; problems: all(detail) });
     rebuild!(report => ScrubReport { lost_blocks, queued_replicas; nodes: all(of_node) })
 }
 
@@ -157,6 +171,11 @@ fn schedules(response: v1::ScheduleStatusResponse) -> v1::ScheduleStatusResponse
         })
     };
     rebuild!(response => ScheduleStatusResponse { ; policies: all(status), snapshot_schedules: all(status), exposures: all(exposure) })
+}
+
+/// Replaces a text of unknown content by a placeholder, unless it is empty.
+fn detail(text: String) -> String {
+    Text::from(text).for_viewer().to_string()
 }
 
 fn note(problem: v1::Problem) -> v1::Problem {
@@ -255,6 +274,18 @@ mod tests {
             let seen = VIEWER.job(job);
             assert!(!names_file(&seen) && format!("{seen:?}").contains("nas1"), "{seen:?}");
         }
+    }
+
+    #[test]
+    fn viewer_sees_no_file_name_in_the_errors_that_a_node_reports() {
+        let task = v1::TaskStatus { name: "homes".to_owned(), last_error: PATH.to_owned(), ..Default::default() };
+        let failing = v1::NodeStatus { tasks: vec![task], metadata_damage: PATH.to_owned(), ..Default::default() };
+        let alerts = vec![wire::AlertCode::TaskFailing.alert("nas1", Span::detail(PATH))];
+        let nodes = vec![failing, v1::NodeStatus::default()];
+        let seen = VIEWER.status(v1::ClusterStatus { nodes, alerts, ..Default::default() });
+        let shown = format!("{seen:?}");
+        assert!(!shown.contains("salaries") && shown.contains("homes"), "{shown}");
+        assert_eq!(Vec::from_iter(seen.nodes.iter().map(|node| node.metadata_damage.is_empty())), [false, true]);
     }
 
     #[test]
