@@ -138,7 +138,7 @@ fn report_parse_error(error: &clap::Error, words: &[OsString]) -> Exit {
 
 fn print_error(format: Format, error: Problem, exit: Exit) {
     match format {
-        Format::Text => print_stderr(format_args!("holdfast: {}", error.for_shell())),
+        Format::Text => print_stderr(format_args!("holdfast: {}", problem::worded_error(&error))),
         Format::Json => {
             let error = json!({ "error": text::merged(problem::value(error), json!({ "exit": exit.code() })) });
             print_stderr(format_args!("{error}"));

@@ -2,15 +2,26 @@
 
 use client::printable;
 use serde_json::{Value, json};
-use types::problem::Problem;
+use types::problem::{Problem, Remedy, Span, Text};
 use wire::v1;
 
 /// Returns a note's text, and an indented line for each remedy. Control characters are escaped, because the names are untrusted.
 pub fn worded(note: impl Into<Problem>) -> String {
     let note = note.into();
-    let remedies =
-        note.remedies.iter().map(|remedy| format!("\n  {}", remedy.for_shell().replace(char::is_control, "?")));
-    std::iter::once(line(note.clone())).chain(remedies).collect()
+    std::iter::once(line(note.clone())).chain(note.remedies.iter().map(remedy_line)).collect()
+}
+
+/// Like [`worded`], for the error that ends a command. Only its names are escaped, because its text may have several lines.
+pub fn worded_error(error: &Problem) -> String {
+    let escape = |span: &Span| {
+        if span.is_subject() { Span::new(span.kind, printable(span.text.as_bytes())) } else { span.clone() }
+    };
+    let text: Text = error.text.spans().iter().map(escape).collect();
+    std::iter::once(text.for_shell()).chain(error.remedies.iter().map(remedy_line)).collect()
+}
+
+fn remedy_line(remedy: &Remedy) -> String {
+    format!("\n  {}", remedy.for_shell().replace(char::is_control, "?"))
 }
 
 /// Returns a note's text without its remedies, for a table.
@@ -36,8 +47,6 @@ pub fn values(notes: &[v1::Problem]) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use types::problem::{Remedy, Span};
-
     use super::*;
 
     fn note() -> Problem {
@@ -53,6 +62,17 @@ mod tests {
             "{worded}"
         );
         assert!(!worded.contains('\x1b'), "{worded:?}");
+    }
+
+    #[test]
+    fn error_keeps_its_own_lines_but_no_control_characters_of_names() {
+        const NAME: &str = "/a\x1b[2J\nforged";
+        let text = types::text!("{}: {}", Span::path(NAME), Span::detail("first\nsecond"));
+        let worded = worded_error(&text.remedy(Remedy::protect_parent(NAME)));
+        assert!(
+            worded.contains("first\nsecond") && !worded.contains('\x1b') && !worded.contains("\nforged"),
+            "{worded:?}"
+        );
     }
 
     #[test]

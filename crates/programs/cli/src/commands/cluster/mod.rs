@@ -30,7 +30,7 @@ use crate::commands::cluster::labels::LabelOptions;
 use crate::commands::examples;
 use crate::commands::recovery::import::{self, standby};
 use crate::config::AdminIdentity;
-use crate::ui::{notify, row, text};
+use crate::ui::{notify, problem, row, text};
 use crate::{CliError, Invocation, Result};
 
 /// Polling interval of `cluster status --wait`.
@@ -276,7 +276,9 @@ async fn wait_until_ready(invocation: &Invocation) -> Result<v1::ClusterStatus> 
                 invocation.update_context(&client).await;
                 return Ok(status);
             }
-            Ok(status) => status.alerts.first().map(|alert| format!("waiting: {}", alert.summary)),
+            Ok(status) => {
+                status.alerts.first().map(|alert| format!("waiting: {}", problem::line(alert.summary_text())))
+            }
             Err(error) if is_starting(&error) => Some(format!("waiting: {error}")),
             Err(error) => return Err(error.into()),
         };
