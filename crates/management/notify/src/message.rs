@@ -254,7 +254,9 @@ impl Section {
         // The reader may have only the console, so each remedy makes sense without its command.
         for remedy in group.remedies() {
             lines.push(format!("  - {}", shown(remedy.description())));
-            lines.extend(remedy.command().map(|command| format!("    In a shell: `{}`", inert(&command))));
+            // A command that has to be defused would act on another name, so it is left out.
+            let command = remedy.command().filter(|command| inert(command) == *command);
+            lines.extend(command.map(|command| format!("    In a shell: `{command}`")));
         }
         lines.push(format!("  Alert: {code} ({state}), since {}", shown(since.into())));
         Self { state, summary, text: lines.join("\n") }
@@ -316,6 +318,13 @@ mod tests {
         let path = "/long".repeat(LENGTH_MAX);
         let text = message(&AlertCode::PlacementUnmet.alert(&path, Span::path(&path))).text();
         assert!(text.contains('…') && !text.contains("holdfast placement delete"), "{text}");
+    }
+
+    #[test]
+    fn command_is_dropped_rather_than_changed() {
+        let text = |path| message(&AlertCode::PlacementUnmet.alert(path, Span::path(path))).text();
+        assert!(text("/a b").contains("`holdfast placement delete '/a b'`"), "{}", text("/a b"));
+        assert!(!text("/a@b").contains("holdfast placement delete"), "{}", text("/a@b"));
     }
 
     #[test]
