@@ -5,6 +5,7 @@
 use std::collections::{HashSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use client::{Client, ClientError, Parts, Piece, block_extents};
@@ -34,8 +35,12 @@ const READ_AHEAD_MAX: u64 = 3 * Client::ANNOUNCE_STEP;
 const READ_AHEAD_STEP: u64 = 4 << 20;
 /// The nodes do not read ahead for a sequential run of up to this many bytes, which may be a header or one random read.
 const UNANNOUNCED_BYTES: u64 = 2 << 20;
-/// The blocks in flight. They cover the read-ahead of a long run, and are fewer than the data connections to one node.
+/// The blocks in flight on any link. They cover [`READ_AHEAD_BASE`].
+const PREFETCHES_BASE: usize = 16;
+/// The blocks in flight on a fast link. They cover [`READ_AHEAD_MAX`], and are fewer than the data connections to one node.
 const PREFETCHES_MAX: usize = 48;
+/// A prefetch that takes longer shows that the link is full. Further ones would only share it, until all of them time out.
+const SLOW_PREFETCH: Duration = Duration::from_secs(5);
 /// The kernel reorders its own read-ahead requests, so a read within this many of its own lengths of the previous one counts as
 /// sequential.
 const SEQUENTIAL_DISTANCE: u64 = 8;
@@ -59,6 +64,8 @@ pub struct BlockCache {
     /// Each handle in a long sequential run holds a clone, which counts it.
     streams: Arc<()>,
     prefetching: Mutex<HashSet<BlockId>>,
+    /// How many blocks may be prefetched at once. See [`Self::record_prefetch`].
+    prefetches_allowed: Mutex<usize>,
     /// The files whose next page of extents is being prefetched.
     listing: Mutex<HashSet<Node>>,
 }
@@ -80,7 +87,20 @@ impl BlockCache {
         options.shards(1).hot_allocation(0.33).estimated_items_capacity(8192).weight_capacity(bytes);
         let options = options.build().expect("the options are complete and in range");
         let blocks = Cache::with_options(options, Length, DefaultHashBuilder::default(), DefaultLifecycle::default());
-        Self { blocks, bytes, streams: Arc::default(), prefetching: Mutex::default(), listing: Mutex::default() }
+        Self {
+            blocks,
+            bytes,
+            streams: Arc::default(),
+            prefetching: Mutex::default(),
+            prefetches_allowed: Mutex::new(PREFETCHES_BASE),
+            listing: Mutex::default(),
+        }
+    }
+
+    /// Adapts the read-ahead to the link: each quick prefetch allows one more, and a slow one takes all of those back.
+    fn record_prefetch(&self, time: Duration) {
+        let mut allowed = self.prefetches_allowed.lock();
+        *allowed = if time > SLOW_PREFETCH { PREFETCHES_BASE } else { PREFETCHES_MAX.min(*allowed + 1) };
     }
 
     /// Returns how many bytes to prefetch beyond a sequential read at `offset`. Long runs share half of the cache.
@@ -91,7 +111,8 @@ impl BlockCache {
         }
         reads.stream.get_or_insert_with(|| Arc::clone(&self.streams));
         let streams = Arc::strong_count(&self.streams) as u64 - 1;
-        (self.bytes / 2 / streams).min(run).clamp(READ_AHEAD_BASE, READ_AHEAD_MAX)
+        let allowed = READ_AHEAD_BASE / PREFETCHES_BASE as u64 * *self.prefetches_allowed.lock() as u64;
+        (self.bytes / 2 / streams).min(run).min(allowed).clamp(READ_AHEAD_BASE, READ_AHEAD_MAX)
     }
 }
 
@@ -339,16 +360,19 @@ impl Vfs {
         let node = stat.node;
         let (parts, known) = self.extents_ahead(stat, range);
         let uncached = self.uncached_blocks(parts);
+        let allowed = *self.blocks.prefetches_allowed.lock();
         let mut prefetching = self.blocks.prefetching.lock();
         for extent in uncached {
-            if prefetching.len() >= PREFETCHES_MAX {
+            if prefetching.len() >= allowed {
                 return extent.offset;
             }
             if prefetching.insert(extent.block) {
                 let vfs = self.shared();
                 let load = async move {
+                    let started = vfs.clock.now();
                     // The read that needs the block reports any error.
                     let _ = vfs.load_block(node, &extent).await;
+                    vfs.blocks.record_prefetch(vfs.clock.now() - started);
                     vfs.blocks.prefetching.lock().remove(&extent.block);
                 };
                 self.tasks.spawn("read-ahead", OnError::Log, Requester::propagate(load));
@@ -491,12 +515,15 @@ mod tests {
     #[test]
     fn long_runs_share_the_read_ahead() {
         let cache = BlockCache::new(96 << 20);
+        (0..100).for_each(|_| cache.record_prefetch(Duration::ZERO));
         let mebibytes = |reads: &mut ReadHistory, offset: u64| cache.read_ahead_window(reads, offset << 20) >> 20;
         let [mut first, mut second] = [ReadHistory::default(), ReadHistory::default()];
         assert_eq!([1, 16, 30, 100].map(|offset| mebibytes(&mut first, offset)), [4, 16, 30, 48]);
         assert_eq!([mebibytes(&mut second, 100), mebibytes(&mut first, 100)], [24, 24]);
         assert!(second.record(&(500 << 20..501 << 20), 1 << 20) == Pattern::Random);
         assert_eq!([mebibytes(&mut second, 501), mebibytes(&mut first, 100)], [16, 48]);
+        cache.record_prefetch(2 * SLOW_PREFETCH);
+        assert_eq!(mebibytes(&mut first, 100), 16);
     }
 
     #[test]

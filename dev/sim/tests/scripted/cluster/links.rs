@@ -7,7 +7,7 @@ use runtime::{Clock, Tasks};
 use sim::{Machine, Process, Run, World};
 use testkit::noise;
 use types::{Create, Credentials, FileKind, FileOwner, LeaseMode, Lin, Name, NewInode};
-use vfs::{FrontEnd, NewFile, Node, Vfs, WriteMode};
+use vfs::{FrontEnd, NewFile, Node, OpenMode, Vfs, WriteMode};
 use wire::{Endpoint, Requester};
 
 const MIB: usize = 1 << 20;
@@ -212,6 +212,33 @@ fn reader_uses_all_near_nodes_in_turn() {
         let started = world.now();
         assert_eq!(network.read_tenths(lin, LENGTH), [10, 0, 0]);
         assert!(world.now() - started < Duration::from_secs(1), "a read has waited for a handshake");
+    });
+}
+
+#[test]
+fn read_ahead_does_not_grow_on_a_slow_link() {
+    const LENGTH: usize = 60 * MIB;
+    const READ: usize = LENGTH / 2;
+    World::run(238, |world| {
+        let network = Network::form(world, 1);
+        let lin = world.wait(network.start_write(&network.client, network.endpoints(), LENGTH), LIMIT).unwrap();
+        world.set_link_rate(Some(MIB as u64));
+        let endpoints = network.endpoints();
+        let mount = world.spawn(&network.client, &[], async move {
+            let (client, tasks) = (connect(endpoints).await, Tasks::new("mount"));
+            let front_end = FrontEnd::Mount(LeaseMode::Exclusive);
+            let vfs = Box::pin(Vfs::new(client, "test".to_owned(), front_end, Clock::real(), tasks)).await.unwrap();
+            let (_, file) = Box::pin(vfs.open(Node::head(lin), OpenMode::Read)).await.unwrap();
+            for offset in (0..READ).step_by(MIB) {
+                vfs.read(&file, offset as u64, MIB as u32).await.unwrap();
+            }
+            // The link can carry the rest of the file in this time.
+            Clock::real().sleep(Duration::from_secs(40)).await;
+        });
+        world.wait(mount, LIMIT).unwrap();
+        // The read-ahead of 16 MiB may end within a block of 4 MiB, and a few short blocks may have arrived quickly.
+        let ahead = (world.sent_bytes(network.node(0), &network.client) as usize - READ) / MIB;
+        assert!(ahead < 24, "the mount has read {ahead} MiB ahead");
     });
 }
 
