@@ -21,8 +21,9 @@ use namespace::View;
 use parking_lot::Mutex;
 use runtime::{Clock, blocking};
 use tokio::sync::Semaphore;
-use types::{Action, Condition, ErrorKind, LocalUser, Login, Principal, RecordUpdate, Stored, User};
-use wire::{ErrorCode, Failure, invalid_setting};
+use types::problem::Text;
+use types::{Action, Condition, ErrorKind, LocalUser, Login, Principal, RecordUpdate, Stored, User, text};
+use wire::{ErrorCode, Failure, refused_setting};
 use zeroize::Zeroizing;
 
 use self::code::UsedSteps;
@@ -224,7 +225,7 @@ impl Passwords {
             return Ok(subjects);
         }
         let minutes = throttle::WINDOW.as_secs() / 60;
-        let message = format!("too many wrong passwords or codes: try again in {minutes} minutes");
+        let message = text!("too many wrong passwords or codes: try again in {} minutes", minutes);
         Err(Failure::new(ErrorKind::Denied, ErrorCode::OverLimit, message))
     }
 
@@ -253,16 +254,16 @@ impl Passwords {
 /// Checks the length and content of a new password. A sign-in does not apply these rules, so older passwords keep
 /// working.
 pub fn check_rules(name: &str, password: &str) -> Result<(), Failure> {
-    let refuse = |rule: &str| Err(invalid_setting(format!("a password must {rule}")).with("setting", "password"));
+    let refuse = |rule: Text| Err(refused_setting(text!("a password must {}", rule)).with("setting", "password"));
     if !(LENGTH_MIN..=LENGTH_MAX).contains(&password.chars().count()) {
-        return refuse(&format!("have {LENGTH_MIN} to {LENGTH_MAX} characters"));
+        return refuse(text!("have {} to {} characters", LENGTH_MIN, LENGTH_MAX));
     }
     if password.contains('\0') {
-        return refuse("not contain NUL");
+        return refuse("not contain NUL".into());
     }
     let folded = Zeroizing::new(password.to_lowercase());
     if name.len() >= FORBIDDEN_NAME_LENGTH_MIN && has_word(&folded, &name.to_lowercase()) {
-        return refuse("not contain the user's name as a word");
+        return refuse("not contain the user's name as a word".into());
     }
     Ok(())
 }
@@ -280,6 +281,14 @@ fn wrong_password() -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn viewer_learns_which_rule_a_new_password_breaks() {
+        for password in ["short", "with a \0 inside it", "I am ANN, let me in"] {
+            let refusal = check_rules("ann", password).unwrap_err();
+            assert_eq!(refusal.for_viewer().message, refusal.message);
+        }
+    }
 
     #[test]
     fn new_password_is_long_and_lacks_the_name() {
