@@ -132,6 +132,10 @@ fn full_quota_is_named_and_can_be_raised() {
     assert!(!seen.contains("Raise the quota</a>") && !seen.contains("Finance"), "{seen}");
     assert_eq!(post(&admin, "/quotas", prefilled.split_once('?').unwrap().1).status, 303);
     admin.expect(&restore("/Finance/second").between("location: ", '\r'), &["Restored <bdi"]);
+
+    admin.expect("/audit", &["snapshot.restore", "/Finance/second"]);
+    let seen = viewer.request("/audit", &[]).text;
+    assert!(seen.contains("snapshot.restore") && seen.contains("quota.set") && !seen.contains("Finance"), "{seen}");
 }
 
 #[test]

@@ -6,6 +6,7 @@ use cluster::ClusterError;
 use namespace::View;
 use service::Provider;
 use tonic::{Request, Response};
+use types::problem::{Span, Text};
 use types::{Account, Action, AuditEvent, Directory, Revision, Timestamp};
 use wire::v1::audit_server::Audit;
 use wire::{Page, RpcResult, v1};
@@ -37,6 +38,9 @@ impl Audit for AuditService {
                 if let Some(resource) = named_quota(&record.event, &directory) {
                     record.event.resource = resource;
                 }
+                if hides_names && may_name_file(&record.event) {
+                    record.event.resource = Text::from(Span::path(&record.event.resource)).for_viewer().to_string();
+                }
             }
             Ok::<_, ClusterError>((records, view.pruned_audit_records()?))
         };
@@ -66,6 +70,25 @@ fn named_quota(event: &AuditEvent, directory: &Directory) -> Option<String> {
         _ => return None,
     };
     Some(event.resource.replacen(subject, &directory.account_name(account), 1))
+}
+
+/// Returns whether the resource of an event is a path, or belongs to an action on files, which may name one anywhere.
+fn may_name_file(event: &AuditEvent) -> bool {
+    const ON_FILES: [Action; 12] = [
+        Action::StartRestore,
+        Action::RestoreSnapshot,
+        Action::OverwriteFiles,
+        Action::RollBack,
+        Action::PinFile,
+        Action::UnpinFile,
+        Action::TierFiles,
+        Action::RecallFiles,
+        Action::CreateShare,
+        Action::RevokeShare,
+        Action::SetAcl,
+        Action::CloseFile,
+    ];
+    event.resource.starts_with('/') || ON_FILES.contains(&event.action)
 }
 
 /// Removes the names of files from the error of a record, if the caller may not see them.
