@@ -26,7 +26,12 @@ fn inherit_remedies(alerts: &mut [v1::Alert]) {
     for alert in alerts.iter_mut().filter(|alert| !alert.causes.is_empty()) {
         let inherited = Vec::from_iter(alert.causes.iter().filter_map(|cause| best.get(cause)).cloned());
         // Waiting does not help while the cause lasts, unless that is the remedy of the cause.
-        let own = alert.typed_remedies().into_iter().filter(|remedy| *remedy != Remedy::wait_for_repair());
+        let mut own = alert.typed_remedies();
+        own.retain(|remedy| *remedy != Remedy::wait_for_repair());
+        // A further disk gets no placement group while the disks that have the groups are away.
+        if alert.is(Code::PoolUnwritable) {
+            own.retain(|remedy| *remedy != Remedy::add_disk());
+        }
         *alert = std::mem::take(alert).with_remedies(inherited.into_iter().chain(own));
     }
 }
@@ -205,6 +210,16 @@ mod tests {
         let mut alerts = [v1::Alert { causes: vec![down.key()], ..at(2, Code::UnderReplicated, "", "") }, down];
         inherit_remedies(&mut alerts);
         assert_eq!(alerts[0].typed_remedies(), [Remedy::start_node("a")]);
+    }
+
+    #[test]
+    fn pool_that_an_outage_makes_unwritable_advises_no_further_disk() {
+        let down = at(1, Code::NodeDown, "a", "");
+        let unwritable = at(2, Code::PoolUnwritable, "default", "");
+        let mut alerts = [v1::Alert { causes: vec![down.key()], ..unwritable.clone() }, unwritable, down];
+        inherit_remedies(&mut alerts);
+        assert_eq!(alerts[0].typed_remedies(), [Remedy::start_node("a")]);
+        assert_eq!(alerts[1].typed_remedies(), [Remedy::add_disk()]);
     }
 
     /// Returns the keys in each group. The voter `a` has replicas, and the learner `b` has none.
