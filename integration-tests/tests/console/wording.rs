@@ -102,6 +102,16 @@ fn refusals_point_to_the_control_that_helps() {
     assert_eq!(post(&admin, "/users", "name=bob&id=5000&id_choice=reuse").status, 303);
 
     error_at(&post(&admin, "/users", "name=carl&password=short&password_again=short"), "password");
+    error_at(&post(&admin, "/users", "name=Ann"), "name");
+    error_at(&post(&admin, "/users/groups", "name=Finance"), "name");
+    for (form, control) in [
+        ("url=mail.example.org&recipients=ops@example.org", "url"),
+        ("url=smtp://127.0.0.1:1&recipients=ops@example.org", "url"),
+        ("url=smtp://127.0.0.1:1&recipients=ops", "recipients"),
+        ("url=smtp://127.0.0.1:1&recipients=ops@example.org&sender=nas", "sender"),
+    ] {
+        error_at(&post(&admin, "/notifications", &format!("name=ops&kind=email&{form}")), control);
+    }
     error_at(&post(&admin, "/quotas", "kind=directory&target=/nowhere&bytes=1GB"), "target");
     error_at(&post(&admin, "/quotas", "kind=directory&target=/&bytes=plenty"), "bytes");
 }

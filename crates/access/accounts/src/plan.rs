@@ -42,7 +42,7 @@ impl Catalog {
     /// it has one.
     pub fn creation(&self, request: &v1::CreateAccountRequest, secret: Option<u64>) -> Result<RecordUpdate> {
         let name = request.name.as_str();
-        smb::check_user_name(name).map_err(invalid_setting)?;
+        smb::check_user_name(name).map_err(invalid_name)?;
         check_spelling(self.accounts.values(), name)?;
         let has_identity = self.accounts.get(name).is_some_and(|account| account.identity.is_some());
         if has_identity || (request.role != 0 && self.active_role(name).is_some()) {
@@ -324,14 +324,18 @@ fn parse_full_name(text: &str) -> Result<String> {
 fn check_group_name(name: &str) -> Result<()> {
     let is_allowed = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit() || "._-".contains(letter);
     if name.len() > GROUP_NAME_LENGTH_MAX || !name.starts_with(char::is_alphabetic) || !name.chars().all(is_allowed) {
-        return Err(invalid(format!(
+        return Err(invalid_name(format!(
             "the name of a group has 1 to {GROUP_NAME_LENGTH_MAX} lower-case letters, digits or `._-`, and starts with a letter"
         )));
     }
     if ["root", "nobody", "nogroup", "everyone"].contains(&name) {
-        return Err(invalid(format!("the name {name} is reserved: choose another")));
+        return Err(invalid_name(format!("the name {name} is reserved: choose another")));
     }
     Ok(())
+}
+
+fn invalid_name(reason: impl ToString) -> ClusterError {
+    invalid_setting(reason).with("setting", "name").into()
 }
 
 fn exists(kind: &str, name: &str) -> ClusterError {

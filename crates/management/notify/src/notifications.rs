@@ -110,7 +110,7 @@ impl Notifications {
         let name = request.name.clone();
         let v1::CreateNotificationRequest { replace, validate_only, .. } = request;
         let (transport, secret) = parse(request)?;
-        let server = transport.validate(&secret).map_err(invalid_setting)?;
+        let server = transport.validate(&secret).map_err(|reason| invalid_at("url", reason))?;
         let request = RequestId::current().map(|request| request.to_string());
         let existing = self.state.read(|view| view.records::<Notification>()).await?;
         let encoded = serde_json::to_vec(&secret).expect("strings are representable in JSON");
@@ -252,8 +252,13 @@ fn parse(request: v1::CreateNotificationRequest) -> Result<(Transport, Secret), 
     }
     let transport = match kind {
         NotificationKind::Email => {
-            let first = recipients.first().ok_or_else(|| invalid_setting("an e-mail needs a recipient"))?;
-            Transport::Email { sender: if sender.is_empty() { first.clone() } else { sender }, recipients }
+            let first = recipients.first().ok_or_else(|| invalid_at("recipients", "an e-mail needs a recipient"))?;
+            for recipient in &recipients {
+                crate::transport::mailbox(recipient).map_err(|reason| invalid_at("recipients", reason))?;
+            }
+            let sender = if sender.is_empty() { first.clone() } else { sender };
+            crate::transport::mailbox(&sender).map_err(|reason| invalid_at("sender", reason))?;
+            Transport::Email { sender, recipients }
         }
         NotificationKind::Webhook => Transport::Webhook,
         NotificationKind::Heartbeat => Transport::Heartbeat,
@@ -262,8 +267,13 @@ fn parse(request: v1::CreateNotificationRequest) -> Result<(Transport, Secret), 
     Ok((transport, Secret { url, user: smtp_user, password: smtp_password }))
 }
 
+/// Refuses a request because of one of its fields, at which a form then shows the reason.
+fn invalid_at(field: &'static str, reason: impl ToString) -> Failure {
+    invalid_setting(reason).with("setting", field)
+}
+
 /// Not `Unavailable`, which a client would retry.
 fn undelivered(server: &str, reason: &str) -> Failure {
     let advice = "check the address and login, and that the nodes can reach it";
-    invalid_setting(format!("cannot deliver to {server}: {reason}; {advice}"))
+    invalid_at("url", format!("cannot deliver to {server}: {reason}; {advice}"))
 }

@@ -64,7 +64,7 @@ impl Transport {
         };
         let url = Url::parse(&secret.url).ok().filter(|url| schemes.contains(&url.scheme()) && url.has_host());
         let url = url.ok_or_else(|| format!("invalid URL: use {advice}"))?;
-        if let Self::Email { sender, recipients } = self {
+        if matches!(self, Self::Email { .. }) {
             if !url.username().is_empty() || url.password().is_some() {
                 return Err(
                     "the URL must not contain a login: give the user name and the password separately".to_owned()
@@ -74,7 +74,6 @@ impl Transport {
                 let reason = "smtp+plain:// would send the login unencrypted: omit it, or use smtp:// or smtps://";
                 return Err(reason.to_owned());
             }
-            recipients.iter().chain([sender]).try_for_each(|address| mailbox(address).map(drop))?;
         }
         let port = url.port().map(|port| format!(":{port}")).unwrap_or_default();
         Ok(format!("{}://{}{port}", url.scheme(), url.host_str().unwrap_or_default()))
@@ -96,7 +95,8 @@ impl Transport {
     }
 }
 
-fn mailbox(address: &str) -> Result<Mailbox> {
+/// Parses an e-mail address.
+pub fn mailbox(address: &str) -> Result<Mailbox> {
     address.parse().map_err(|error| format!("invalid e-mail address {address:?}: {error}"))
 }
 
