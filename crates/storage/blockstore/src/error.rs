@@ -38,7 +38,7 @@ pub enum BlockStoreError {
     BadIdentity { path: PathBuf, reason: &'static str },
     /// The directory does not contain the expected volume (volumes are identified by UUID; see
     /// docs/protocols/storage-cluster.md#node-identity).
-    #[error("{} contains {found}, expected volume {expected}", dir.display())]
+    #[error("{} contains {found}, where this node's volume should be", dir.display())]
     VolumeMismatch { dir: PathBuf, expected: VolumeId, found: FoundVolume },
     /// A put supplied bytes that are not a valid encoded block.
     #[error("invalid block {id}")]

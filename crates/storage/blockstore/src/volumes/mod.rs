@@ -416,7 +416,11 @@ impl Volumes {
             status.failed.extend(reason.map(|reason| FailedVolume {
                 volume: volume.id,
                 dir: volume.dir.clone(),
-                reason: reason.to_string(),
+                // The entry names the volume already, and its alert says what to do.
+                reason: match &reason {
+                    VolumeError::NotOpen { reason, .. } => reason.clone(),
+                    other => other.to_string(),
+                },
                 transient: matches!(reason, VolumeError::StillOpening { .. } | VolumeError::Timeout { .. }),
             }));
         }

@@ -303,6 +303,8 @@ async fn volume_that_fails_to_open_is_isolated() {
         assert_eq!((status.failed.len(), status.failed[0].volume), (1, fixture.first), "{what}");
         assert_eq!(status.failed[0].dir, fixture.dirs[0]);
         assert!(!status.failed[0].transient, "{what}");
+        let reason = &status.failed[0].reason;
+        assert!(!reason.contains(&fixture.first.to_string()), "{what}: the reason repeats the volume: {reason}");
         assert_eq!(
             status.capacity.block_bytes * 2,
             healthy.capacity.block_bytes,
