@@ -78,7 +78,7 @@ fn shares_say_who_really_has_access() {
     post(&admin, "/exports", "name=home&homes=on", 303);
     let homes = access("home");
     assert!(homes.ends_with(" own home folder only") && !homes.contains("write"), "{homes}");
-    cli.run("export show home").assert_stdout("allow:   only to their own home folders: ");
+    cli.run("export show home").assert_stdout("=write (own home folder only)\n");
 
     cli.all_ok(&["fs mkdir /public", "export create public /public"]);
     let public = access("public");

@@ -126,6 +126,7 @@ fn full_quota_is_named_and_can_be_raised() {
     cli.all_ok(&["fs mkdir /Finance", "fs put DIR/plan /Finance/plan", "snapshot create monday"]);
     assert_eq!(post(&admin, "/quotas", "kind=directory&target=/Finance&bytes=1MB").status, 303);
     admin.expect("/quotas", &[">enforced<"]);
+    cli.fails("fs put DIR/plan /Finance/more", "`holdfast quota list`");
 
     let snapshot = cli.json("snapshot list")["id"].clone();
     let form = format!("/restores/new?snapshot={snapshot}&path=/Finance/plan");

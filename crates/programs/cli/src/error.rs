@@ -9,7 +9,7 @@ use restore::{RestoreError, TargetError};
 use runtime::FileError;
 use site::SiteError;
 use thiserror::Error;
-use types::problem::{Problem, Span};
+use types::problem::{Problem, Remedy, Span};
 use types::{Epoch, ErrorKind, plural, text};
 use wire::ErrorCode;
 
@@ -221,6 +221,7 @@ impl CliError {
             Self::NewestLost { source, .. } | Self::DamagedTable { source } => {
                 Problem::opaque(self.to_string()).with_remedies(source.explain().remedies)
             }
+            Self::OverQuota { .. } => Problem::opaque(self.to_string()).remedy(Remedy::list_quotas()),
             Self::IncompleteRecovery { advice, .. } => advice.clone(),
             Self::TooFewCopies { made, required, reason } => {
                 reason.clone().context(text!("the backup has only {} of {} copies", *made, *required))

@@ -261,7 +261,7 @@ fn allowed(export: &v1::Export) -> String {
     let listed = entries.iter().map(acl::entry_text).collect::<Vec<_>>().join(", ");
     match (entries.is_empty(), export.homes) {
         (true, _) => "nobody".to_owned(),
-        (false, true) => format!("only to their own home folders: {listed}"),
+        (false, true) => format!("{listed} (own home folder only)"),
         (false, false) => listed,
     }
 }
