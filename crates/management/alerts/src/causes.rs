@@ -9,6 +9,9 @@ use namespace::View;
 use types::problem::{Kind, Remedy, Span, Text};
 use wire::{AlertCode as Code, ErrorCode, v1};
 
+/// How long it may take to notice an outage. No run counts as overdue sooner after it was due.
+const NOTICE_SECONDS: i64 = 30;
+
 /// Sets the causes of the alerts, which must have their start times, and names the files, disks and sites concerned.
 /// Performs blocking I/O. Without the details if the state cannot be read, which other alerts report.
 pub fn explain(status: &mut v1::ClusterStatus, view: &View) {
@@ -82,8 +85,13 @@ fn explains(status: &v1::ClusterStatus, cause: &Coded<'_>, effect: &Coded<'_>) -
         | (Code::BlocksLost | Code::BlocksCorrupt | Code::VolumeUnreconciled, Code::UnderReplicated)
         | (Code::TooFewNodes | Code::NoSpaceForReplicas, Code::UnderReplicated)
         | (Code::UnderReplicated, Code::NodeCatchingUp) => true,
-        (Code::NoQuorum, Code::AddressUnassigned | Code::BackupOverdue | Code::SnapshotsFailing)
-        | (Code::DataUnreadable | Code::BlocksLost, Code::BackupPartial) => is_later,
+        // Such an alert dates from when its run was due, which may be just before the loss of the quorum was noticed.
+        (Code::NoQuorum, Code::BackupOverdue | Code::SnapshotsFailing) => {
+            began(effect).map(|seconds| seconds + NOTICE_SECONDS) > began(cause)
+        }
+        (Code::NoQuorum, Code::AddressUnassigned) | (Code::DataUnreadable | Code::BlocksLost, Code::BackupPartial) => {
+            is_later
+        }
         (Code::NoQuorum, Code::NodeDown) => {
             node(&effect.alert.subject).is_some_and(|it| it.role() == v1::NodeRole::Voter)
         }
@@ -263,7 +271,7 @@ mod tests {
         let independent = [
             [at(1, Code::NodeDown, "b", ""), at(2, Code::UnderReplicated, "", "")],
             [at(1, Code::NoQuorum, "", ""), at(1, Code::NodeDown, "b", "")],
-            [at(2, Code::NoQuorum, "", ""), at(1, Code::BackupOverdue, "p", "")],
+            [at(1 + NOTICE_SECONDS, Code::NoQuorum, "", ""), at(1, Code::BackupOverdue, "p", "")],
             [at(2, Code::NodeDown, "a", ""), at(1, Code::TooFewNodes, "default", "")],
             [reporting(at(2, Code::PoolUnwritable, "p", ""), &[ErrorCode::RuleNotMet]), at(1, Code::NodeDown, "a", "")],
             [at(1, Code::DataUnreadable, "", ""), reporting(at(2, Code::BackupFailing, "p", ""), &[ErrorCode::Site])],
