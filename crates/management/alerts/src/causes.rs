@@ -9,6 +9,8 @@ use namespace::View;
 use types::problem::{Kind, Remedy, Span, Text};
 use wire::{AlertCode as Code, ErrorCode, v1};
 
+use crate::disk_tasks;
+
 /// How long it may take to notice an outage. No run counts as overdue sooner after it was due.
 const NOTICE_SECONDS: i64 = 30;
 
@@ -77,7 +79,7 @@ fn explains(status: &v1::ClusterStatus, cause: &Coded<'_>, effect: &Coded<'_>) -
         | (Code::VolumeFull, Code::VolumeNearlyFull)
         | (Code::DataDirFull, Code::DataDirNearlyFull)
         | (Code::SiteFull, Code::SiteNearlyFull | Code::WithdrawalNotSaved)
-        | (Code::SiteUnreachable, Code::SiteOwnerUnknown | Code::WithdrawalNotSaved)
+        | (Code::SiteUnreachable, Code::SiteOwnerUnknown | Code::WithdrawalNotSaved | Code::LocksNotExtended)
         | (Code::ExportMissing, Code::SmbUnavailable) => effect.alert.subject == *subject,
         (Code::NodeDown | Code::NoQuorum, Code::TwoNodes)
         | (Code::DiskFailed | Code::DiskStalled, Code::DisksNotMirrored)
@@ -139,12 +141,10 @@ fn outage_explains(status: &v1::ClusterStatus, outage: &v1::Alert, effect: &Code
     }
 }
 
-/// Returns whether every task that keeps failing on a node works on a failed disk, or has an error with its UUID or directory.
+/// Returns whether every task that keeps failing on a node works on a failed disk.
 fn disks_explain_tasks(node: &v1::NodeStatus) -> bool {
-    let names_disk =
-        |text: &str| node.failed_volumes.iter().any(|it| text.contains(&it.volume) || text.contains(&it.dir));
     let mut failing = node.tasks.iter().filter(|task| task.failing_seconds > 0);
-    failing.all(|task| names_disk(&task.name) || names_disk(&task.last_error))
+    failing.all(|task| node.failed_volumes.iter().any(|failed| disk_tasks::works_on(&task.name, &failed.volume)))
 }
 
 fn node_name(status: &v1::NodeStatus) -> &str {
@@ -166,7 +166,7 @@ pub fn offline_volumes<'a>(status: &'a v1::ClusterStatus, alert: &v1::Alert) -> 
 }
 
 /// Replaces the UUIDs of volumes and repositories, which the errors in summaries quote, with directories and names of sites.
-/// Suggests an unreachable site as the cause of the errors that quote its URL.
+/// Also suggests sites as causes.
 fn replace_ids(status: &mut v1::ClusterStatus, view: &View) -> Result<(), ClusterError> {
     let sites = view.sites()?;
     let volumes = status.nodes.iter().flat_map(|node| &node.volumes).filter(|volume| !volume.dir.is_empty());
@@ -181,13 +181,18 @@ fn replace_ids(status: &mut v1::ClusterStatus, view: &View) -> Result<(), Cluste
     };
     for alert in &mut status.alerts {
         let summary: Text = alert.summary_text().spans().iter().map(rename).collect();
-        if [Code::JobFailed, Code::TieringFailing, Code::LocksNotExtended].iter().any(|code| alert.is(*code)) {
-            let quoted = sites.iter().filter(|site| summary.spans().iter().any(|span| span.text.contains(&site.url)));
-            alert.causes.extend(quoted.map(|site| Code::SiteUnreachable.key(&site.name)));
-        }
+        sites.iter().for_each(|site| suggest_site(alert, &site.name, &site.url));
         *alert = std::mem::take(alert).with_summary(summary);
     }
     Ok(())
+}
+
+/// Suggests that a site is unreachable as the cause of a failure that has the site's URL among its subjects.
+fn suggest_site(alert: &mut v1::Alert, name: &str, url: &str) {
+    let is_site = |address: &str| address.trim_end_matches('/') == url.trim_end_matches('/');
+    if (alert.is(Code::JobFailed) || alert.is(Code::TieringFailing)) && alert.names(Kind::Address).any(is_site) {
+        alert.causes.push(Code::SiteUnreachable.key(name));
+    }
 }
 
 #[cfg(test)]
@@ -304,5 +309,31 @@ mod tests {
         let mut status = v1::ClusterStatus { alerts, ..Default::default() };
         link(&mut status);
         assert!(status.alerts.len() == 2 && !status.alerts.iter().any(v1::Alert::is_failure), "{:?}", status.alerts);
+    }
+
+    #[test]
+    fn failure_belongs_to_a_site_by_its_subject_and_never_by_its_wording() {
+        let count = |reason: Span| {
+            let mut failed = at(2, Code::JobFailed, "prune-1", reason);
+            suggest_site(&mut failed, "usb", "file:///usb");
+            failed.causes.len()
+        };
+        let reasons = [Span::address("file:///usb"), Span::address("file:///usb2"), Span::detail("file:///usb")];
+        assert_eq!(reasons.map(count), [1, 0, 0]);
+        let locks = vec![at(1, Code::SiteUnreachable, "usb", ""), at(2, Code::LocksNotExtended, "usb", "")];
+        assert_eq!(groups(locks), ["site_unreachable usb, locks_not_extended usb"]);
+    }
+
+    #[test]
+    fn task_belongs_to_the_disk_that_it_works_on_whatever_its_error_says() {
+        let is_explained = |name: &str, error: &str| {
+            let (name, last_error) = (name.to_owned(), error.to_owned());
+            let tasks = vec![v1::TaskStatus { name, last_error, failing_seconds: 60, ..Default::default() }];
+            let failed = v1::FailedVolume { volume: "v1".to_owned(), dir: "/d".to_owned(), ..Default::default() };
+            disks_explain_tasks(&v1::NodeStatus { tasks, failed_volumes: vec![failed], ..Default::default() })
+        };
+        assert!(is_explained(&disk_tasks::of_volume("scrub", "v1"), "") && is_explained(disk_tasks::ORPHAN_SCAN, ""));
+        assert!(!is_explained(&disk_tasks::of_volume("scrub", "v2"), ""));
+        assert!(!is_explained("syslog", "cannot open /dev/log for v1"));
     }
 }

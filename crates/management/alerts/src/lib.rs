@@ -4,6 +4,7 @@
 //! consequences to their causes. It therefore sits above nearly every other crate.
 
 mod causes;
+pub mod disk_tasks;
 mod losses;
 mod quotas;
 

@@ -11,6 +11,7 @@ use types::problem::{Problem, Remedy, Span};
 use types::{ErrorKind, text};
 
 const URL_FORMS: &str = "s3://bucket/prefix, az://container/prefix, gs://bucket/prefix or file:///absolute/path";
+const MOUNT_ADVICE: &str = ": mount or create it first";
 
 /// A type of request to a site.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, derive_more::Display)]
@@ -60,7 +61,7 @@ pub enum SiteError {
     #[error(
         "cannot use the directory of site {site} ({}){}",
         error_chain(cause.as_ref()),
-        access_advice(cause.as_ref()).unwrap_or(": mount or create it first")
+        access_advice(cause.as_ref()).unwrap_or(MOUNT_ADVICE)
     )]
     Dir {
         site: String,
@@ -165,9 +166,8 @@ impl SiteError {
         Self::Config(problem.into())
     }
 
-    /// Returns the error with the settings that it names, and its remedies.
+    /// Returns the error with the settings that it names, and its remedies. If the site may be out of reach, its URL is a subject.
     pub fn explain(&self) -> Problem {
-        let whole = Problem::opaque(self.to_string());
         match self {
             Self::Config(problem) => problem.clone(),
             Self::Request { site, name, operation, reason, .. } => Problem::clone(reason).context(text!(
@@ -184,8 +184,35 @@ impl SiteError {
             )
             .remedy(Remedy::free_site_space())
             .or_code(Self::FULL_CODE),
-            Self::NoCredentials { .. } => whole.remedy(Remedy::give_credentials()),
-            _ => whole,
+            Self::Dir { site, cause } => text!(
+                "cannot use the directory of site {} ({}){}",
+                Span::address(site),
+                error_chain(cause.as_ref()),
+                access_advice(cause.as_ref()).unwrap_or(MOUNT_ADVICE)
+            )
+            .into(),
+            Self::Replaced { site } => text!(
+                "the directory of site {} was replaced: check that its file system is still mounted",
+                Span::address(site)
+            )
+            .into(),
+            Self::NotFound { site, name } => {
+                text!("object {} not found at site {}", Span::detail(name), Span::address(site)).into()
+            }
+            Self::Store { site, name, operation, cause } => text!(
+                "cannot {} {} at site {}: {}{}",
+                Span::value(operation),
+                Span::value(name),
+                Span::address(site),
+                error_chain(cause.as_ref()),
+                access_advice(cause.as_ref()).unwrap_or_default()
+            )
+            .into(),
+            Self::NoCredentials { site, advice } => {
+                text!("no credentials for site {}: {}", Span::address(site), Span::detail(advice))
+                    .remedy(Remedy::give_credentials())
+            }
+            _ => Problem::opaque(self.to_string()),
         }
     }
 
@@ -255,6 +282,21 @@ mod tests {
         for (errno, advice) in [(Errno::NOENT, "create it first"), (Errno::ACCESS, "owner and permissions")] {
             let error = SiteError::Dir { site: "file:///a".to_owned(), cause: Box::new(io::Error::from(errno)) };
             assert!(error.to_string().contains(advice), "{error}");
+        }
+    }
+
+    #[test]
+    fn site_that_is_out_of_reach_is_a_subject_of_the_error() {
+        const URL: &str = "file:///a";
+        let errors = [
+            SiteError::Dir { site: URL.to_owned(), cause: Box::new(io::Error::from(Errno::NOENT)) },
+            SiteError::Replaced { site: URL.to_owned() },
+            SiteError::NotFound { site: URL.to_owned(), name: "b".to_owned() },
+            SiteError::NoCredentials { site: URL.to_owned(), advice: String::new() },
+            SiteError::store(URL, "b", Operation::Get, io::Error::from(Errno::IO)),
+        ];
+        for error in errors {
+            assert_eq!(error.explain().subjects(), [&Span::address(URL)], "{error}");
         }
     }
 }

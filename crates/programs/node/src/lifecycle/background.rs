@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use alerts::AlertMonitor;
+use alerts::{AlertMonitor, disk_tasks};
 use backup::scheduler::Scheduler;
 use cluster::balance::{Backfiller, Balancer};
 use cluster::capacity::Sampler;
@@ -177,14 +177,14 @@ fn spawn_storage(runner: &TaskRunner, member: &Member) {
     let guard = || member.files.revert_guard.clone();
     let locks = Arc::clone(&member.repair.removal_locks);
 
-    let passes = runner.tasks.reporter("gc orphan scan", runner.clock.clone());
+    let passes = runner.tasks.reporter(disk_tasks::ORPHAN_SCAN, runner.clock.clone());
     let orphans = OrphanCollector::new(state(), member.survey.clone(), volumes(), locks, tick, metrics, passes);
     runner.spawn("ticks", Ticker::new(state(), tick, orphans.quarantined()));
     runner.spawn("lock lease", LockLeaseMonitor::new(state()));
     runner.spawn("volume stamps", guard());
     runner.spawn("hold meter", HoldMeter { state: state(), volumes: volumes() });
     runner.spawn("gc orphans", OnceChecked { guard: guard(), task: orphans });
-    let deletions = runner.tasks.reporter("gc deletions", runner.clock.clone());
+    let deletions = runner.tasks.reporter(disk_tasks::DELETIONS, runner.clock.clone());
     let freed = FreedCollector::new(state(), volumes(), deletions);
     runner.spawn("gc freed", OnceChecked { guard: guard(), task: freed });
 
@@ -215,7 +215,7 @@ pub fn spawn_volume(member: &Member, volume: VolumeId) {
     let state = || member.state.clone();
     let volumes = || Arc::clone(&member.volumes);
     let losses = &member.losses;
-    let name = |task: &str| format!("{task} {volume}");
+    let name = |task: &str| disk_tasks::of_volume(task, volume);
     runner.spawn(&name("compact"), Compactor { volumes: volumes(), volume, pace: member.pace.subscribe() });
     runner.spawn(&name("damage"), DamageReporter::new(losses.clone(), volume));
     let guard = member.files.revert_guard.clone();

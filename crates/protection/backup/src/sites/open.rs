@@ -54,14 +54,28 @@ pub enum OpenError {
 impl OpenError {
     /// Returns the error with its remedies.
     pub fn explain(&self) -> Problem {
-        let remedy = match self {
-            Self::Site(error) => return error.explain(),
-            Self::NotAdopted { site } => Remedy::adopt_own_site(site),
-            Self::NoKeys { site, .. } | Self::Timeout { site, .. } | Self::WrongRepository { site, .. } => {
-                Remedy::test_site(site)
-            }
-        };
-        Problem::opaque(self.to_string()).remedy(remedy)
+        match self {
+            Self::Site(error) => error.explain(),
+            Self::NotAdopted { site } => Problem::opaque(self.to_string()).remedy(Remedy::adopt_own_site(site)),
+            Self::NoKeys { site, .. } => Problem::opaque(self.to_string()).remedy(Remedy::test_site(site)),
+            Self::Timeout { site, url, node, limit } => text!(
+                "site \"{}\" at {} did not respond within {} on node {}: check the mount on that node",
+                Span::site(site),
+                Span::address(url),
+                Span::value(format!("{limit:?}")),
+                Span::node(node)
+            )
+            .remedy(Remedy::test_site(site)),
+            Self::WrongRepository { site, url, node, found, expected } => text!(
+                "site \"{}\" on node {}: {} {}, expected repository {}; mount the correct volume and run the backup again",
+                Span::site(site),
+                Span::node(node),
+                Span::address(url),
+                Span::detail(found),
+                Span::value(expected)
+            )
+            .remedy(Remedy::test_site(site)),
+        }
     }
 
     /// Returns the error's category.
