@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cluster::ClusterError;
 use namespace::View;
+use types::VolumeId;
 use types::problem::{Kind, Remedy, Span, Text};
 use wire::{AlertCode as Code, ErrorCode, v1};
 
@@ -17,7 +18,8 @@ const NOTICE_SECONDS: i64 = 30;
 /// Sets the causes of the alerts, which must have their start times, and names the files, disks and sites concerned.
 /// Performs blocking I/O. Without the details if the state cannot be read, which other alerts report.
 pub fn explain(status: &mut v1::ClusterStatus, view: &View) {
-    if let Err(error) = crate::losses::explain(status, view).and_then(|()| replace_ids(status, view)) {
+    let detailed = crate::losses::explain(status, view).and_then(|()| replace_ids(status, view));
+    if let Err(error) = detailed.and_then(|()| advise_scrubs(status, view)) {
         tracing::debug!(%error, "cannot add details to the alerts");
     }
     link(status);
@@ -187,6 +189,32 @@ fn replace_ids(status: &mut v1::ClusterStatus, view: &View) -> Result<(), Cluste
     Ok(())
 }
 
+/// Has each overdue scrub advise a pool that is stored on its disk, because the scrub of a pool reads only those disks.
+fn advise_scrubs(status: &mut v1::ClusterStatus, view: &View) -> Result<(), ClusterError> {
+    if !status.alerts.iter().any(|alert| alert.is(Code::ScrubOverdue)) {
+        return Ok(());
+    }
+    let (pools, groups) = (view.pools()?, view.placement_groups()?);
+    let pool_on = |volume: &str| {
+        let volume: VolumeId = volume.parse().ok()?;
+        let group = groups.iter().find(|group| group.replicas.iter().any(|replica| replica.volume == volume))?;
+        Some(pools.iter().find(|pool| pool.id == group.pool)?.owner().name())
+    };
+    advise_pools(status, pool_on);
+    Ok(())
+}
+
+/// `pool_on` returns the name of a pool with replicas on the volume that has a UUID.
+fn advise_pools(status: &mut v1::ClusterStatus, pool_on: impl Fn(&str) -> Option<String>) {
+    for alert in status.alerts.iter_mut().filter(|alert| alert.is(Code::ScrubOverdue)) {
+        let mut volumes = status.nodes.iter().flat_map(|node| node.volumes.iter().map(move |volume| (node, volume)));
+        let found = volumes.find(|(node, volume)| alert.subject == format!("{}:{}", node_name(node), volume.dir));
+        let pool = found.and_then(|(_, volume)| pool_on(&volume.volume));
+        // A disk without replicas has only blocks that are about to be collected.
+        *alert = std::mem::take(alert).with_remedies([pool.map_or_else(Remedy::wait_for_repair, Remedy::scrub_pool)]);
+    }
+}
+
 /// Suggests that a site is unreachable as the cause of a failure that has the site's URL among its subjects.
 fn suggest_site(alert: &mut v1::Alert, name: &str, url: &str) {
     let is_site = |address: &str| address.trim_end_matches('/') == url.trim_end_matches('/');
@@ -335,5 +363,16 @@ mod tests {
         assert!(is_explained(&disk_tasks::of_volume("scrub", "v1"), "") && is_explained(disk_tasks::ORPHAN_SCAN, ""));
         assert!(!is_explained(&disk_tasks::of_volume("scrub", "v2"), ""));
         assert!(!is_explained("syslog", "cannot open /dev/log for v1"));
+    }
+
+    #[test]
+    fn overdue_scrub_advises_the_pool_on_its_disk() {
+        let volume = |id: &str| v1::VolumeStatus { volume: id.to_owned(), dir: format!("/{id}"), ..Default::default() };
+        let node = Some(v1::Node { name: "a".to_owned(), ..Default::default() });
+        let nodes = vec![v1::NodeStatus { node, volumes: vec![volume("1"), volume("2")], ..Default::default() }];
+        let alerts = vec![at(1, Code::ScrubOverdue, "a:/2", "")];
+        let mut status = v1::ClusterStatus { nodes, alerts, ..Default::default() };
+        advise_pools(&mut status, |volume| Some(format!("rule-{volume}")));
+        assert_eq!(status.alerts[0].typed_remedies(), [Remedy::scrub_pool("rule-2")]);
     }
 }
