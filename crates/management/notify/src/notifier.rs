@@ -38,6 +38,8 @@ const FAILURE_LENGTH_MAX: usize = 500;
 const EVALUATIONS_MIN: u32 = 2;
 /// The evaluations for which one of [`SYMPTOMS`] waits for its cause.
 const SYMPTOM_EVALUATIONS: u32 = 6;
+/// The evaluations after which an alert that ended while it waited is forgotten: more than a day at the default interval.
+const REMEMBERED_EVALUATIONS: u32 = 20_000;
 /// The alerts that often appear before their cause. A dying disk fails single reads before it fails as a whole.
 const SYMPTOMS: [AlertCode; 8] = [
     AlertCode::AddressUnassigned,
@@ -85,17 +87,49 @@ struct Evaluation {
     is_complete: bool,
 }
 
-/// For how many evaluations in a row each alert has been present, by its key.
+/// For how long an alert has been present, in evaluations.
+#[derive(Clone, Copy, Default)]
+struct Age {
+    in_a_row: u32,
+    /// The length of its earlier appearances that ended before they were due. A single evaluation does not count.
+    earlier: u32,
+    /// The evaluations since it was last present.
+    absent: u32,
+    was_due: bool,
+}
+
+impl Age {
+    const fn total(self) -> u32 {
+        self.in_a_row.saturating_add(self.earlier)
+    }
+
+    /// Counts an evaluation without the alert, and returns whether the alert is still worth remembering.
+    const fn miss(&mut self) -> bool {
+        if self.in_a_row >= EVALUATIONS_MIN {
+            self.earlier = self.total();
+        }
+        self.in_a_row = 0;
+        self.absent += 1;
+        !self.was_due && self.earlier > 0 && self.absent < REMEMBERED_EVALUATIONS
+    }
+}
+
+/// The age of each alert, by its key.
 #[derive(Default)]
-struct Ages(BTreeMap<String, u32>);
+struct Ages(BTreeMap<String, Age>);
 
 impl Ages {
     /// Counts an evaluation, and returns those of its alerts that are due to be sent, in their order.
     fn advance(&mut self, alerts: &[v1::Alert]) -> Vec<v1::Alert> {
-        self.0 = alerts.iter().map(|alert| (alert.key(), self.of(alert).saturating_add(1))).collect();
+        let present: BTreeSet<_> = alerts.iter().map(v1::Alert::key).collect();
+        self.0.retain(|key, age| present.contains(key) || age.miss());
+        for key in present {
+            let age = self.0.entry(key).or_default();
+            *age = Age { in_a_row: age.in_a_row.saturating_add(1), absent: 0, ..*age };
+        }
         let is_settled = |group: &AlertGroup<'_>| {
             let is_symptom = SYMPTOMS.iter().any(|code| group.cause.is(*code));
-            self.of(group.cause) >= if is_symptom { SYMPTOM_EVALUATIONS } else { EVALUATIONS_MIN }
+            self.has_lasted(group.cause, if is_symptom { SYMPTOM_EVALUATIONS } else { EVALUATIONS_MIN })
         };
         let groups = AlertGroup::all(alerts);
         let settled: BTreeSet<_> =
@@ -105,13 +139,18 @@ impl Ages {
             let is_expected = alert.is(AlertCode::TaskFailing) && !alert.causes.is_empty();
             // A cause that comes and goes must not hold back a consequence that stays.
             let needed = if settled.contains(&alert.key()) { EVALUATIONS_MIN } else { SYMPTOM_EVALUATIONS + 1 };
-            alert.severity() >= v1::Severity::Warning && !is_expected && self.of(alert) >= needed
+            alert.severity() >= v1::Severity::Warning && !is_expected && self.has_lasted(alert, needed)
         };
-        alerts.iter().filter(is_due).cloned().collect()
+        let due: Vec<_> = alerts.iter().filter(is_due).cloned().collect();
+        for alert in &due {
+            self.0.entry(alert.key()).or_default().was_due = true;
+        }
+        due
     }
 
-    fn of(&self, alert: &v1::Alert) -> u32 {
-        self.0.get(&alert.key()).copied().unwrap_or_default()
+    /// Returns whether an alert is present steadily now, and has been for this many evaluations in all.
+    fn has_lasted(&self, alert: &v1::Alert, evaluations: u32) -> bool {
+        self.0.get(&alert.key()).is_some_and(|age| age.in_a_row >= EVALUATIONS_MIN && age.total() >= evaluations)
     }
 }
 
@@ -371,5 +410,19 @@ mod tests {
         let alerts = [AlertCode::BlocksLost.alert("", ""), AlertCode::SiteFull.alert("s", "")];
         let counts = Vec::from_iter((0..6).map(|_| due(&mut ages, &alerts).len()));
         assert_eq!(counts, [0, 1, 1, 1, 1, 2]);
+    }
+
+    #[test]
+    fn brief_consequence_is_sent_once_it_recurs() {
+        let mut ages = Ages::default();
+        let alerts = [AlertCode::PoolUnwritable.alert("default", "")];
+        let mut is_sent = |length: usize, pause: u32| {
+            let sent: usize = (0..length).map(|_| due(&mut ages, &alerts).len()).sum();
+            (0..pause).for_each(|_| assert!(due(&mut ages, &[]).is_empty()));
+            sent > 0
+        };
+        assert_eq!([3, 3, 3].map(|length| is_sent(length, 100)), [false, true, false]);
+        assert_eq!([1; 8].map(|length| is_sent(length, REMEMBERED_EVALUATIONS / 8)), [false; 8], "elections");
+        assert!(!is_sent(2, REMEMBERED_EVALUATIONS) && !is_sent(5, 0), "the earlier ones are forgotten");
     }
 }
