@@ -13,6 +13,7 @@ use restore::{Existing, Filter, LocalTarget, Plan, Report, RestoreError, Restore
 use runtime::{Clock, Files, Seed};
 use serde_json::{Value, json};
 use site::{Recording, Requests, Site};
+use types::problem::Problem;
 use types::{ErrorKind, Timestamp};
 
 use super::dry_run::DryRun;
@@ -103,7 +104,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
         let attempt = Arguments { source, overwrite, ..arguments.clone() };
         match (Box::pin(restore(attempt, &opened, &Spool::default(), invocation)).await, sources.peek()) {
             (Err(error), Some(next)) if is_fault_of_site(&error) => {
-                invocation.output.warn(format!("{error}; continuing with {}", label(&next.repository)));
+                invocation.output.warn_of(continuing_with(label(&next.repository), &error));
                 overwrite = may_overwrite;
             }
             (result, _) if arguments.rebuild_tables => return result,
@@ -189,6 +190,11 @@ async fn restore(arguments: Arguments, all: &[Opened], spool: &Spool, invocation
     }
     show_report(&report, &backup, &counter.take(), &mut invocation.output)?;
     outcome(&report, "choose another backup with --backup")
+}
+
+/// Returns the warning that a restore goes on with another kit, with the remedies of the error that it has met.
+fn continuing_with(kit: String, error: &CliError) -> Problem {
+    Problem::join([error.explain(), types::text!("continuing with {}", kit).into()], "; ")
 }
 
 /// Warns if a backup is unfinished, incomplete or old. The files matter more, so a failure to find that out is ignored.
@@ -358,5 +364,15 @@ mod tests {
         assert!(outcome(0, 0).is_ok());
         let exits = [(3, 3), (3, 2), (3, 0)].map(|(failed, damaged)| outcome(failed, damaged).unwrap_err().exit());
         assert_eq!(exits, [Exit::Corrupt, Exit::Failed, Exit::Failed]);
+    }
+
+    #[test]
+    fn warnings_about_one_of_several_kits_keep_the_remedies() {
+        use crate::commands::recovery::repo::kits::failure_at;
+
+        let error = CliError::Site(site::SiteError::NoCredentials { site: "s3://a".to_owned(), advice: String::new() });
+        for warning in [failure_at("a.kit", &error), continuing_with("b.kit".to_owned(), &error)] {
+            assert_eq!(warning.remedies, [types::problem::Remedy::give_credentials()]);
+        }
     }
 }

@@ -11,6 +11,7 @@ use restore::{Plan, Selection, Source, Spool};
 use runtime::Files;
 use site::ThawTier;
 use site::settings::{from_kit_url, to_kit_url};
+use types::problem::Remedy;
 use types::{SiteSettings, Timestamp};
 use wire::v1::{self, start_restore_request};
 
@@ -18,10 +19,10 @@ use super::{Until, wait};
 use crate::commands::cluster::job;
 use crate::commands::protection::site::SiteOptions;
 use crate::commands::recovery::repo::kit::{KIT_MODE, check_kit_path};
-use crate::commands::recovery::repo::kits::newest_site;
+use crate::commands::recovery::repo::kits::{failure_at, newest_site};
 use crate::commands::recovery::repo::open::{BackupOptions, RepositoryOptions, read_kit};
 use crate::commands::recovery::thaw::{ArchivedJournal, DownloadOptions, thaw};
-use crate::ui::{Output, notify, text, warn};
+use crate::ui::{Output, notify, text};
 use crate::{CliError, Invocation, Result};
 
 /// Arguments of `cluster recover`.
@@ -109,7 +110,10 @@ pub async fn adopt_other_site(client: &client::Client, kit: &Path, options: Site
         Ok(name) => {
             notify(format, &format!("adopted site {name}; it has no continuous protection until the next backup"));
         }
-        Err(error) => warn(format, &format!("{}: not adopted: {error}; see `holdfast site adopt`", kit.display())),
+        Err(error) => {
+            let problem = failure_at(&format!("{}: not adopted", kit.display()), &error);
+            output.warn_of(problem.remedy(Remedy::adopt_other_sites()));
+        }
     }
 }
 

@@ -9,6 +9,7 @@ use repo::Repository;
 use restore::sites::{self, Choice, Newest};
 use runtime::Clock;
 use types::Timestamp;
+use types::problem::Problem;
 
 use super::open::{BackupOptions, RepositoryOptions};
 use crate::commands::recovery::thaw::ArchivedJournal;
@@ -48,7 +49,7 @@ async fn open_all(kits: &[RepositoryOptions], output: &Output) -> Result<Vec<Ope
         match Clock::real().timeout(limit, pending.next()).await {
             Ok(Some((index, options, Ok(repository)))) => opened.push(Opened { index, options, repository }),
             Ok(Some((_, options, Err(error)))) => {
-                output.warn(format!("{}: {error}", label(&options)));
+                output.warn_of(failure_at(&label(&options), &error));
                 failure.get_or_insert(error);
             }
             Ok(None) => break,
@@ -81,7 +82,7 @@ pub async fn find_copies(wanted: &BackupOptions, output: &Output) -> Result<Copi
             }
             Err(error @ CliError::Usage { .. }) => return Err(error),
             Err(error) => {
-                output.warn(format!("{}: {error}", label(&site.options)));
+                output.warn_of(failure_at(&label(&site.options), &error));
                 failure.get_or_insert(error);
             }
         }
@@ -100,6 +101,11 @@ pub async fn find_copies(wanted: &BackupOptions, output: &Output) -> Result<Copi
         sources.extend(copy.map(|epoch| wanted.at_repository(site.options.clone(), Some(epoch))));
     }
     Ok(Copies { sources, opened })
+}
+
+/// Returns the warning that the repository of a kit has failed, with the remedies of its error.
+pub fn failure_at(kit: &str, error: &CliError) -> Problem {
+    error.explain().context(kit.to_owned())
 }
 
 /// Names a repository in messages.
@@ -123,7 +129,10 @@ pub async fn newest_site(
                 surveyed.push(site);
                 candidates.push(candidate);
             }
-            Err(error) => show(format!("{}: {error}; it may have newer recovery points", label(&site.options))),
+            Err(error) => {
+                let problem = failure_at(&label(&site.options), &error.into());
+                output.warn_of(Problem::join([problem, "it may have newer recovery points".into()], "; "));
+            }
         }
     }
     let describe = |Newest { policy, kit, time }: &Newest| {
