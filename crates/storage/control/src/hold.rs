@@ -73,7 +73,7 @@ impl Cause {
     /// Says how to get at the data that the hold keeps.
     fn rescue(self) -> Vec<Remedy> {
         match self {
-            Self::MetadataReverted => vec![Remedy::put_back_data_directory()],
+            Self::MetadataReverted => vec![Remedy::save_recent_changes(), Remedy::put_back_data_directory()],
             Self::UnknownBlocks | Self::VolumesReused => vec![Remedy::read_held_data()],
             Self::MetadataRepaired => vec![Remedy::restore_missing_files()],
             Self::ClusterForced => vec![Remedy::rejoin_nodes(), Remedy::restore_missing_files()],

@@ -89,6 +89,9 @@ actions! {
     PutBackDataDirectory = put_back_data_directory(),
         "If you have a newer copy of the data directory, stop its node and put that copy back. Changes made since \
          this alert are then lost.",
+        Means::Manual, destructive: true, guide: "runbooks.md#an-older-data-directory";
+    SaveRecentChanges = save_recent_changes(),
+        "Copy out any files that you need and that were changed since this alert, and then unmount the clients.",
         Means::Manual, guide: "runbooks.md#an-older-data-directory";
     ReadHeldData = read_held_data(),
         "To read the files whose data is kept, start a separate node on a copy of these disks, with the data \
@@ -323,11 +326,13 @@ actions! {
         Means::Command("holdfast status --dismiss ransomware_suspected --accept PATH");
     RaiseQuota = raise_quota(), "Raise the quota, or delete files that count towards it.",
         Means::Command("holdfast quota set PATH --bytes SIZE");
-    RemoveDirectory = remove_directory(), "Move that directory away, or remove it, and restore again.",
+    MoveDirectoryAway = move_directory_away(), "Move that directory away, and restore again.",
+        Means::Command("holdfast fs mv PATH NEW");
+    RemoveDirectory = remove_directory(), "If nothing in that directory is needed, remove it, and restore again.",
         Means::Command("holdfast fs rm -r PATH"), destructive: true;
     DeleteSnapshot = delete_snapshot(snapshot: Snapshot),
-        "Delete the snapshot {snapshot}, which frees the space that only it keeps.",
-        Means::Command("holdfast snapshot delete {snapshot}");
+        "Delete the snapshot {snapshot} to free its space. The files that only it has are lost.",
+        Means::Command("holdfast snapshot delete {snapshot}"), destructive: true;
     SetPlacement = set_placement(), "Set the placement rule again.",
         Means::Command("holdfast placement set PATH --class CLASS");
     ChangePermissions = change_permissions(), "Change the permissions of the files.",
@@ -466,6 +471,9 @@ actions! {
         "If the newest backups at the site {site} are lost for good, continue without them, by moving the site \
          to its own address.",
         Means::Command("holdfast site move {site} URL --kit FILE --accept-older"), destructive: true;
+    CompleteCopy = complete_copy(),
+        "Copy the missing objects to the new place, or make the old place reachable, and repeat the move.",
+        Means::Manual, guide: "sites.md";
     AcceptOlderCopy = accept_older_copy(), "If the newest backups are lost for good, continue without them.",
         Means::Option { subcommand: "site move", option: "--accept-older" }, destructive: true;
     UseNewAddress = use_new_address(url: Address), "Use a newer recovery kit, or give the new address {url}.",
@@ -488,9 +496,12 @@ actions! {
     ReleaseBackup = release_backup(backup: Value),
         "Release the hold on the backup {backup}.",
         Means::Command("holdfast backup release {backup}");
+    RestoreBeforeDeletion = restore_before_deletion(),
+        "If you still need files of such a backup, first restore those that can be read.",
+        Means::Manual, guide: "restore.md";
     DeleteBackup = delete_backup(backup: Value, site: Site),
         "Finish the deletion of the backup {backup} at the site {site}.",
-        Means::Command("holdfast backup delete {backup} --site {site}");
+        Means::Command("holdfast backup delete {backup} --site {site}"), destructive: true;
     RunFullBackup = run_full_backup(policy: Policy),
         "Start a backup of the policy {policy} that uploads everything again.",
         Means::Command("holdfast backup run {policy} --full");
@@ -535,6 +546,8 @@ actions! {
         Means::Command("holdfast cluster promote");
     ForcePromotion = force_promotion(), "Only if the new primary is lost for good, make this cluster writable again.",
         Means::Command("holdfast cluster promote --force"), destructive: true, guide: "standby.md";
+    RestoreElsewhere = restore_elsewhere(), "To keep what is there, choose a destination that does not exist yet.",
+        Means::Manual;
     OverwriteFiles = overwrite_files(), "To replace the files that are there, choose to overwrite them.",
         Means::Option { subcommand: "restore", option: "--overwrite" }, destructive: true;
     RestoreEarlierPoint = restore_earlier_point(time: Value), "Restore the last recovery point before the gap.",
@@ -554,6 +567,8 @@ actions! {
         Means::Command("holdfast restore --kit KIT --policy {policy} --at {time} --path PATH --to-cluster PATH");
     RestorePath = restore_path(), "Restore the missing paths from a backup into this cluster.",
         Means::Command("holdfast restore --kit KIT --backup NUMBER --path PATH --to-cluster PATH");
+    RestoreBeside = restore_beside(), "Restore the path from a backup under a new name, and take what you need from there.",
+        Means::Command("holdfast restore --kit KIT --path PATH --to-cluster NEW");
     RestoreOverPath = restore_over_path(), "Restore the path from a backup, over what is there.",
         Means::Command("holdfast restore --kit KIT --path PATH --to-cluster PATH --overwrite"), destructive: true;
     RestoreUnfinishedBackup = restore_unfinished_backup(),
@@ -595,6 +610,8 @@ actions! {
     DemoteCluster = demote_cluster(), "Make this cluster read-only.", Means::Command("holdfast cluster demote");
     GiveWriteCredentials = give_write_credentials(), "Give credentials that may write to the site.",
         Means::Option { subcommand: "cluster promote", option: "--credentials-file FILE" };
+    ReconnectMounts = reconnect_mounts(), "Reconnect those mounts, so that they send their changes, and try again.",
+        Means::Manual;
     DemoteAnyway = demote_anyway(),
         "Go on without those mounts. They then move their unsent changes to their rescue directories.",
         Means::Option { subcommand: "cluster demote", option: "--force" }, destructive: true;
@@ -712,6 +729,9 @@ actions! {
     JoinDomain = join_domain(), "Join the cluster to a domain.",
         Means::Command("holdfast smb join DOMAIN --user NAME");
     LeaveDomain = leave_domain(), "Leave the present domain first.", Means::Command("holdfast smb leave");
+    KeepFormerDomain = keep_former_domain(),
+        "Join the former domain again, or first give the files of its users to other owners.",
+        Means::Manual, guide: "smb.md";
     ReplaceDomain = replace_domain(), "Once the owners of those files have been changed, replace the former domain.",
         Means::Option { subcommand: "smb join", option: "--replace-domain" }, destructive: true;
     ProtectParent = protect_parent(path: Path), "Let everyone else only read {path}.",

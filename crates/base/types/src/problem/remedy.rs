@@ -57,14 +57,30 @@ pub enum Means {
 }
 
 impl Remedy {
-    /// Appends the remedies that `all` lacks, and moves the destructive ones to the end.
+    /// Appends the remedies that `all` lacks, with the safe alternatives of the destructive ones, and moves those to the end.
     pub fn merge(all: &mut Vec<Self>, more: impl IntoIterator<Item = Self>) {
-        for remedy in more {
+        for remedy in more.into_iter().flat_map(|remedy| remedy.safe_alternative().into_iter().chain([remedy])) {
             if !all.contains(&remedy) {
                 all.push(remedy);
             }
         }
         all.sort_by_key(Self::is_destructive);
+    }
+
+    /// Returns what is advised before a destructive remedy wherever that occurs. The alternatives of the other destructive
+    /// remedies depend on the problem.
+    fn safe_alternative(&self) -> Option<Self> {
+        Some(match self.known_action()? {
+            Action::AcceptOlderCopy => Self::complete_copy(),
+            Action::DeleteBackup => Self::restore_before_deletion(),
+            Action::DeleteSnapshot => Self::add_disk(),
+            Action::DemoteAnyway => Self::reconnect_mounts(),
+            Action::OverwriteFiles | Action::RollBackPath => Self::restore_elsewhere(),
+            Action::RemoveDirectory => Self::move_directory_away(),
+            Action::ReplaceDomain => Self::keep_former_domain(),
+            Action::RestoreOverPath => Self::restore_beside(),
+            _ => return None,
+        })
     }
 
     /// Returns the action, unless only another release knows it.

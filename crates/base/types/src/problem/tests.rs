@@ -60,7 +60,8 @@ fn templates_use_exactly_the_parameters_of_their_action() {
 
 #[test]
 fn actions_that_replace_or_give_up_files_are_destructive() {
-    const SIGNS: [&str; 4] = ["snapshot rollback", "fs rm", "--overwrite", "--accept-loss"];
+    const SIGNS: [&str; 6] =
+        ["snapshot rollback", "snapshot delete", "backup delete", "fs rm", "--overwrite", "--accept-loss"];
     for definition in Action::ALL.iter().map(|action| action.definition()) {
         let (Means::Command(shell) | Means::Option { option: shell, .. }) = definition.means else { continue };
         let loses_files = SIGNS.iter().any(|sign| shell.contains(sign)) && !shell.contains("--dry-run");
@@ -108,4 +109,23 @@ fn shell_shows_a_setting_as_an_option_and_a_remedy_as_a_command() {
         worded.starts_with("--keep-daily is too large\n  ") && worded.ends_with("`holdfast job list`."),
         "{worded}"
     );
+}
+
+#[test]
+fn destructive_remedy_comes_after_its_safe_alternative() {
+    let destructive = [
+        Remedy::accept_older_copy(),
+        Remedy::delete_backup(1, "cloud"),
+        Remedy::delete_snapshot("test"),
+        Remedy::demote_anyway(),
+        Remedy::overwrite_files(),
+        Remedy::remove_directory(),
+        Remedy::replace_domain(),
+        Remedy::restore_over_path(),
+        Remedy::roll_back_path(),
+    ];
+    for remedy in destructive {
+        let remedies = Text::from("refused").remedy(remedy.clone()).remedy(remedy).remedies;
+        assert_eq!(Vec::from_iter(remedies.iter().map(Remedy::is_destructive)), [false, true], "{remedies:?}");
+    }
 }

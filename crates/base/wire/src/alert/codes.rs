@@ -113,7 +113,7 @@ alert_codes! {
         |node| [back_up_readable_files(), repair_metadata(node)];
     MetadataReverted = "metadata_reverted", Error, Value,
         "The later changes are missing, but their data is kept. No backup runs, and removing older files frees no space.",
-        |_| [put_back_data_directory(), release_hold("metadata_reverted")];
+        |_| [save_recent_changes(), put_back_data_directory(), release_hold("metadata_reverted")];
     BlocksHeld = "blocks_held", Warning, Value,
         "Removing older files frees no space. Erasure coding, tiering, balancing, prunes and the expiry of backups are \
          paused.",

@@ -92,6 +92,7 @@ const WAYS: &[(&[Action], Way)] = &[
     (&[A::RollBackPath], open("Choose a snapshot", "Restores/StartRollback", "/snapshots")),
     (&[A::ListOpenFiles], open("Show the open files", "FileAudit/ListOpenFiles", "/open-files")),
     (&[A::CloseOpenFile], open("Show the open files", "FileAudit/CloseOpenFile", "/open-files")),
+    (&[A::MoveDirectoryAway], open("Show the files", "Files/List", "/files")),
     (&[A::RemoveDirectory], open("Show the files", "Files/Remove", "/files")),
     (&[A::ChangePermissions, A::CheckAccess], open("Show the files", "Permissions/GetAcl", "/files")),
     (&[A::ProtectParent, A::WidenPermissions],
@@ -131,7 +132,7 @@ const WAYS: &[(&[Action], Way)] = &[
     (&[A::RestoreMissingFiles], open("Show the backups", "Catalog/ListRetained", "/backups")),
     (&[A::RestoreDirectory],
         open("Restore the directory", "Restores/StartFromSnapshot", "/restores/new?snapshot={snapshot.id}&path={path}")),
-    (&[A::RestorePath, A::FetchFromBackup], open("Choose what to restore", "Restores/Start", "/backups")),
+    (&[A::RestorePath, A::RestoreBeside, A::FetchFromBackup], open("Choose what to restore", "Restores/Start", "/backups")),
     (&[A::StartStandbyTest, A::CheckPromotion], open("Check and test a promotion", "Restores/Promote", "/standby")),
     (&[A::EndStandbyTest], call("End the test", "Restores/EndTest")),
 

@@ -156,6 +156,7 @@ pub fn reverted_metadata_is_put_back_or_accepted() {
     copy(&cluster, "n1/data", "new-data");
     start_from(&mut cluster, "old-data");
     let alert = admin.sees(AlertCode::MetadataReverted);
+    assert!(Action::PutBackDataDirectory.definition().is_destructive, "it loses the changes since the revert");
     alert.by_hand(Action::PutBackDataDirectory, || start_from(&mut cluster, "new-data"));
     alert.assert_cured(|| admin.succeeds("fs stat /late"));
     assert_stored(&admin, "late");
