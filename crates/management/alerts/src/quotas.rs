@@ -52,23 +52,28 @@ impl Usage {
         text!("The quota of {} is {}: {}.", owner, state, Span::value(amounts))
     }
 
-    /// Returns the remedy that doubles each limit that is nearly reached. A quota without a limit in bytes gets none.
+    /// Returns the remedy that doubles each limit that is nearly reached.
     fn raise(&self, owner: &Span) -> Option<Remedy> {
         let Quota { account, limits, used_bytes, used_inodes, .. } = self.quota;
         let raised = |used: u64, limit: u64| {
             let is_near = limit > 0 && u128::from(used) * 100 >= u128::from(limit) * u128::from(WARNING_PERCENT);
             if is_near { limit.max(used).saturating_mul(2) } else { limit }
         };
-        let bytes = raised(used_bytes, limits.bytes?);
-        let (name, size) = (&owner.text, exact_size(bytes));
-        // The command replaces both limits, so it must repeat a limit on files.
-        Some(match (account, limits.inodes.map(|limit| raised(used_inodes, limit))) {
-            (Account::Directory(_), None) => Remedy::raise_directory_quota(name, size),
-            (Account::User(_), None) => Remedy::raise_user_quota(name, size),
-            (Account::Group(_), None) => Remedy::raise_group_quota(name, size),
-            (Account::Directory(_), Some(inodes)) => Remedy::raise_directory_limits(name, size, inodes),
-            (Account::User(_), Some(inodes)) => Remedy::raise_user_limits(name, size, inodes),
-            (Account::Group(_), Some(inodes)) => Remedy::raise_group_limits(name, size, inodes),
+        let size = limits.bytes.map(|limit| exact_size(raised(used_bytes, limit)));
+        let inodes = limits.inodes.map(|limit| raised(used_inodes, limit));
+        let name = &owner.text;
+        // The command replaces both limits, so it must repeat the one that stays.
+        Some(match (account, size, inodes) {
+            (Account::Directory(_), Some(size), None) => Remedy::raise_directory_quota(name, size),
+            (Account::User(_), Some(size), None) => Remedy::raise_user_quota(name, size),
+            (Account::Group(_), Some(size), None) => Remedy::raise_group_quota(name, size),
+            (Account::Directory(_), Some(size), Some(inodes)) => Remedy::raise_directory_limits(name, size, inodes),
+            (Account::User(_), Some(size), Some(inodes)) => Remedy::raise_user_limits(name, size, inodes),
+            (Account::Group(_), Some(size), Some(inodes)) => Remedy::raise_group_limits(name, size, inodes),
+            (Account::Directory(_), None, Some(inodes)) => Remedy::raise_directory_inodes(name, inodes),
+            (Account::User(_), None, Some(inodes)) => Remedy::raise_user_inodes(name, inodes),
+            (Account::Group(_), None, Some(inodes)) => Remedy::raise_group_inodes(name, inodes),
+            (_, None, None) => return None,
         })
     }
 }
@@ -157,5 +162,14 @@ mod tests {
         let quota = Quota { account: Account::User(7), limits, used_bytes: 9 << 30, used_inodes: 3, state };
         let remedy = Usage::nearly_full(&quota).unwrap().raise(&Span::user("ann"));
         assert_eq!(remedy, Some(Remedy::raise_user_limits("ann", "20GiB", 500)));
+    }
+
+    #[test]
+    fn quota_that_limits_only_files_is_raised_without_a_size() {
+        let limits = Limits { bytes: None, inodes: Some(500) };
+        let state = QuotaState::Enforced;
+        let quota = Quota { account: Account::User(7), limits, used_bytes: 9, used_inodes: 490, state };
+        let remedy = Usage::nearly_full(&quota).unwrap().raise(&Span::user("ann"));
+        assert_eq!(remedy, Some(Remedy::raise_user_inodes("ann", 1000)));
     }
 }

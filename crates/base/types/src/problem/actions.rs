@@ -277,6 +277,15 @@ actions! {
     RaiseGroupLimits = raise_group_limits(group: Group, bytes: Value, inodes: Value),
         "Raise the quota of the group {group} to {bytes} and {inodes} files.",
         Means::Command("holdfast quota set --group {group} --bytes {bytes} --inodes {inodes}");
+    RaiseDirectoryInodes = raise_directory_inodes(path: Path, inodes: Value),
+        "Raise the quota of {path} to {inodes} files.",
+        Means::Command("holdfast quota set {path} --inodes {inodes}");
+    RaiseUserInodes = raise_user_inodes(user: User, inodes: Value),
+        "Raise the quota of the user {user} to {inodes} files.",
+        Means::Command("holdfast quota set --user {user} --inodes {inodes}");
+    RaiseGroupInodes = raise_group_inodes(group: Group, inodes: Value),
+        "Raise the quota of the group {group} to {inodes} files.",
+        Means::Command("holdfast quota set --group {group} --inodes {inodes}");
     DeleteQuotaFiles = delete_quota_files(),
         "Delete files that count towards the quota, including those in recycle bins.",
         Means::Manual;
