@@ -109,6 +109,11 @@ impl Report {
     pub fn new(details: Any) -> Self {
         Self { type_url: details.type_url, value: BASE64.encode(details.value) }
     }
+
+    /// Returns the message in its present form, whichever release has stored it.
+    fn details(self) -> Option<Any> {
+        Some(wire::upgrade_report(Any { type_url: self.type_url, value: BASE64.decode(self.value).ok()? }))
+    }
 }
 
 impl Stage {
@@ -234,8 +239,7 @@ impl<P: Serialize + DeserializeOwned> Job<P> {
 pub fn get(view: &View, name: &JobName, now: Timestamp) -> Result<Option<v1::Job>, StoreError> {
     let Some(stored) = view.record::<Job>(&name.to_string())? else { return Ok(None) };
     let others = if stored.value.has_failed() { Job::of_kind(view, &name.kind)? } else { Vec::new() };
-    let unpack = |Report { type_url, value }| Some(Any { type_url, value: BASE64.decode(value).ok()? });
-    let details = view.record::<Report>(&stored.name)?.and_then(|report| unpack(report.value));
+    let details = view.record::<Report>(&stored.name)?.and_then(|report| report.value.details());
     Ok(Some(v1::Job { details, ..stored.value.describe(&others, now) }))
 }
 
@@ -281,4 +285,35 @@ where
 pub fn list(view: &View, now: Timestamp) -> Result<Vec<v1::Job>, StoreError> {
     let jobs: Vec<_> = view.records::<Job>()?.into_iter().map(|record| record.value).collect();
     Ok(jobs.iter().map(|job| job.describe(&jobs, now)).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use wire::JobDetails;
+
+    use super::*;
+
+    fn stored<M: JobDetails>(value: &[u8]) -> M {
+        let report = Report::new(Any { type_url: M::TYPE_URL.to_owned(), value: value.to_vec() });
+        v1::Job { details: report.details(), ..v1::Job::default() }.unpack().unwrap()
+    }
+
+    fn note(sentence: &str) -> v1::Problem {
+        Problem::opaque(sentence).into()
+    }
+
+    #[test]
+    fn reports_of_the_previous_release_keep_their_notes() {
+        let rollback: v1::RollbackJob = stored(b"\x18\x02\x22\x01x\x22\x01y\x52\x01z");
+        assert_eq!((rollback.failed, &rollback.failures), (2, &vec![note("x"), note("y")]));
+        assert_eq!(rollback.permission_notes, [note("z")]);
+        assert_eq!(stored::<v1::RollbackJob>(&rollback.pack().value), rollback, "a present report is unchanged");
+
+        let restore: v1::RestoreJob = stored(b"\x32\x01x\x62\x01y\x6a\x01z");
+        assert_eq!(restore.problem, Some(note("x")));
+        assert_eq!((restore.failures, restore.warnings), (vec![note("y")], vec![note("z")]));
+        assert_eq!(stored::<v1::RebuildReport>(b"\x22\x01x").warnings, [note("x")]);
+        assert_eq!(stored::<v1::SiteMoveReport>(b"\x22\x01x").warning, Some(note("x")));
+        assert_eq!(stored::<v1::VerifyReport>(b"\x42\x03\x3a\x01x").status.unwrap().problems, [note("x")]);
+    }
 }
