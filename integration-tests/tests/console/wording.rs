@@ -134,7 +134,7 @@ fn full_quota_is_named_and_can_be_raised() {
         |destination: &str| admin.request(&form, &["-F", &admin.csrf, "-F", &format!("destination={destination}")]);
     error_at(&restore("/Finance/plan"), "destination");
     let job = restore("/Finance/copy").between("location: ", '\r');
-    admin.expect(&job, &["quota", ">/Finance<"]);
+    admin.expect(&job, &["quota", ">/Finance<", "if its work is still needed"]);
 
     let prefilled = follow(&admin, "/", "Raise the quota");
     admin.expect(&prefilled, &["name=\"target\" value=\"/Finance\""]);

@@ -109,7 +109,7 @@ async fn job_fails_with_each_nodes_problem_if_none_has_site() {
     let reason = cluster.fail(&job).await;
     let found =
         |node| format!("node n{node}: {} holds no repository: it has no holdfast.json", cluster.site_record.url);
-    for part in ["site offsite", &REPOSITORY.to_string(), &found(first), &found(second), "holdfast site test offsite"] {
+    for part in ["site offsite", &found(first), &found(second), "holdfast site test offsite"] {
         assert!(reason.contains(part), "{part}: {reason}");
     }
     assert!(!reason.contains(&format!("node n{gone}")), "{reason}");

@@ -228,7 +228,8 @@ impl<P: Serialize + DeserializeOwned> Job<P> {
                 Stage::Failed { code, message, .. } => message.clone().context(text!("{} failed", what)).or_code(code),
                 _ => ErrorCode::Job.problem(text!("{} is incomplete", what)),
             };
-            let advice = ErrorCode::Job.problem("run it again, or accept that").remedy(Remedy::dismiss_job(&name));
+            let advice =
+                ErrorCode::Job.problem("run it again if its work is still needed").remedy(Remedy::dismiss_job(&name));
             job.problems = vec![outcome.into(), advice.into()];
         }
         job

@@ -305,7 +305,7 @@ fn unreachable_site_is_one_alert_for_all_its_policies() {
         let webhook = subscribe(&cli, "hook");
         fs::rename(cluster.path("vault"), cluster.path("unmounted")).unwrap();
         for policy in ["a", "b"] {
-            cli.fails(&format!("backup run {policy}"), "no live node can use");
+            cli.fails(&format!("backup run {policy}"), "no live node can use site cloud: ");
             webhook.wait_for("firing", &format!("backup_failing {policy}"));
         }
         webhook.wait_for("firing", "site_unreachable cloud");

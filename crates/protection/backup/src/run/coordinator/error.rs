@@ -6,7 +6,7 @@ use repo::RepoError;
 use site::SiteError;
 use thiserror::Error;
 use types::problem::{Problem, Remedy, Span};
-use types::{Epoch, ErrorKind, RepositoryId, SiteId, text};
+use types::{Epoch, ErrorKind, SiteId, text};
 use wire::ErrorCode;
 
 use crate::plan::{PlanError, UnitName};
@@ -39,7 +39,7 @@ pub enum CoordinatorError {
     Open(#[from] OpenError),
     /// No live node can use the site.
     #[error("{}", self.explain())]
-    SiteUnusable { site: String, repository: RepositoryId, problems: Box<Problem> },
+    SiteUnusable { site: String, problems: Box<Problem> },
     /// The site would not be an independent copy (docs/protocols/protection-backups.md#independent-copies).
     #[error("site {site:?} refuses the backup, because its storage system already holds {holds}; use another site")]
     SameStorage {
@@ -85,7 +85,7 @@ impl CoordinatorError {
         let checks = cause.is_none().then(|| [Remedy::test_site(&site.name), Remedy::move_policies()]);
         let code = cause.unwrap_or(ErrorCode::SiteUnusable).to_string();
         let problems = Problem { code, ..Problem::join(problems, "; ") }.with_remedies(checks.into_iter().flatten());
-        Self::SiteUnusable { site: site.name.clone(), repository: site.repository, problems: Box::new(problems) }
+        Self::SiteUnusable { site: site.name.clone(), problems: Box::new(problems) }
     }
 
     /// Returns the error's category.
@@ -146,11 +146,9 @@ impl CoordinatorError {
             Self::Repository(error) => error.explain(),
             Self::Site(error) => error.explain(),
             Self::Open(error) => error.explain(),
-            Self::SiteUnusable { site, repository, problems } => Problem::clone(problems).context(text!(
-                "no live node can use site {} (repository {})",
-                Span::site(site),
-                Span::value(repository)
-            )),
+            Self::SiteUnusable { site, problems } => {
+                Problem::clone(problems).context(text!("no live node can use site {}", Span::site(site)))
+            }
             Self::UnitFailed { unit, reason } => {
                 Problem::clone(reason).context(text!("work unit {} failed repeatedly", Span::value(unit)))
             }
