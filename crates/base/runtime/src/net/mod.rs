@@ -139,14 +139,27 @@ pub async fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
     }
 }
 
+/// A host name that [`resolve`] has refused, because none of its addresses is allowed.
+#[derive(Debug, Error)]
+#[error(
+    "{0} resolves to a loopback, link-local or metadata address: list it in confinement.networks in the node's \
+     configuration"
+)]
+pub struct RestrictedName(String);
+
+impl RestrictedName {
+    /// Returns whether this refusal is among the causes of an error.
+    pub fn has_caused(error: &(dyn std::error::Error + 'static)) -> bool {
+        // An `io::Error` skips the error that it wraps when it is asked for its source.
+        let causes = std::iter::successors(Some(error), |cause| cause.source());
+        causes.filter_map(|cause| cause.downcast_ref::<io::Error>()?.get_ref()).any(|inner| inner.is::<Self>())
+    }
+}
+
 fn allowed(name: &str, mut found: Vec<SocketAddr>, is_allowed: impl Fn(IpAddr) -> bool) -> io::Result<Vec<SocketAddr>> {
     found.retain(|address| is_allowed(address.ip()));
     if found.is_empty() {
-        let message = format!(
-            "{name} resolves to a loopback, link-local or metadata address: list it in confinement.networks in the node's \
-             configuration"
-        );
-        return Err(io::Error::new(io::ErrorKind::PermissionDenied, message));
+        return Err(io::Error::new(io::ErrorKind::PermissionDenied, RestrictedName(name.to_owned())));
     }
     Ok(found)
 }
@@ -319,7 +332,10 @@ mod tests {
             ["127.0.1.1", "0.0.0.0", "169.254.169.254", "::1", "::", "::ffff:127.0.0.1", "fe80::1", "fd00:ec2::254"];
         let parse = |address: &str| SocketAddr::new(address.parse().unwrap(), 0);
         let resolve = |found| allowed("example.org", found, |address| !is_host_local(address));
-        assert_eq!(resolve(local.map(parse).to_vec()).unwrap_err().kind(), io::ErrorKind::PermissionDenied);
+        let refusal = resolve(local.map(parse).to_vec()).unwrap_err();
+        assert_eq!(refusal.kind(), io::ErrorKind::PermissionDenied);
+        assert!(RestrictedName::has_caused(&refusal));
+        assert!(!RestrictedName::has_caused(&io::Error::new(refusal.kind(), refusal.to_string())));
         assert_eq!(resolve(vec![parse("127.0.0.1"), parse("10.0.0.1")]).unwrap(), [parse("10.0.0.1")]);
         assert!(is_localhost("S3.LocalHost.") && !is_localhost("localhost.example.org"));
     }

@@ -152,11 +152,14 @@ impl From<reqwest::Error> for Fault {
     fn from(error: reqwest::Error) -> Self {
         let origin = error.url().map(|url| format!("{}: ", url.origin().ascii_serialization())).unwrap_or_default();
         let class = if error.is_builder() { Class::Misconfigured } else { Class::Transient };
+        let is_restricted = runtime::net::RestrictedName::has_caused(&error);
         let text = origin + &error_chain(&error.without_url());
+        if is_restricted {
+            return Self::new(Class::Misconfigured, text).advising("or give the address instead of the name");
+        }
         // By text, because these causes are private types or hidden inside nested `io::Error`s.
         let permanent = [
             ("invalid peer certificate", Text::from("check the host name").remedy(Remedy::trust_site_authority())),
-            ("confinement.networks", "or give the address instead of the name".into()),
             ("InvalidContentType", text!("the {} does not speak TLS", Span::setting("endpoint")).into()),
             ("proxy authorization required", check_proxy()),
         ];
