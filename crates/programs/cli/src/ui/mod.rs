@@ -2,6 +2,7 @@
 //!
 //! Only results go to standard output. Warnings, errors and progress go to standard error.
 
+pub mod confirmation;
 pub mod listing;
 mod output;
 pub mod passphrase;

@@ -30,6 +30,7 @@ use crate::commands::cluster::labels::LabelOptions;
 use crate::commands::examples;
 use crate::commands::recovery::import::{self, standby};
 use crate::config::AdminIdentity;
+use crate::ui::confirmation::Confirmation;
 use crate::ui::{notify, problem, row, text};
 use crate::{CliError, Invocation, Result};
 
@@ -84,6 +85,8 @@ pub enum Command {
         /// Release this hold, and let the blocks that it keeps be deleted for good
         #[arg(long, value_name = "ID")]
         release: Option<String>,
+        #[command(flatten)]
+        confirmation: Confirmation,
     },
     /// Create one-time join tokens
     #[command(after_help = examples(&["holdfast cluster token --count 2"]))]
@@ -182,7 +185,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
             let tokens = invocation.connect().await?.create_tokens(count).await?;
             invocation.output.result(tokens.join("\n"), &json!({ "tokens": tokens }))
         }
-        Command::Holds { release } => holds(release, invocation).await,
+        Command::Holds { release, confirmation } => holds(release, confirmation, invocation).await,
         Command::Upgrade { to } => upgrade::run(to, invocation).await,
         Command::RotateCa { detach } => {
             let client = invocation.connect().await?;
@@ -414,9 +417,10 @@ fn parse_node_count(text: &str) -> Result<u32, &'static str> {
 }
 
 /// Shows why blocks are being kept, or releases a hold.
-async fn holds(release: Option<String>, invocation: &mut Invocation) -> Result<()> {
+async fn holds(release: Option<String>, confirmation: Confirmation, invocation: &mut Invocation) -> Result<()> {
     let client = invocation.connect().await?;
     if let Some(id) = release {
+        confirmation.require(format!("The data that only the hold {id} keeps is deleted for good.")).await?;
         client.release_hold(v1::ReleaseHoldRequest { id: id.clone() }).await?;
         let line = format!("released the hold {id}; the blocks that only it has kept will be deleted");
         return invocation.output.summary(line, &json!({ "released": id }));

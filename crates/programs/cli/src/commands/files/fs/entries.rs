@@ -1,7 +1,7 @@
 //! `holdfast fs mkdir`, `ln`, `clone`, `mv` and `rm`: change the entries of directories, without transferring data.
 
 use std::ffi::OsString;
-use std::io::{self, IsTerminal as _, Write as _};
+use std::io::{self, Write as _};
 use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
@@ -14,7 +14,8 @@ use types::{Change, Create, ErrorKind, FileKind, Name, NewInode, Removal, Rename
 use super::destination::{Destination, Location};
 use super::{At, for_each_path, new_inode, new_inode_in, path};
 use crate::transfer::{Inheritance, Remover, Settings};
-use crate::ui::{streams, text};
+use crate::ui::confirmation::is_attended;
+use crate::ui::text;
 use crate::{CliError, Invocation, Result};
 
 /// Mode bits that a clone inherits. Set-ID bits are dropped, because the clone may have a different owner.
@@ -248,7 +249,7 @@ pub async fn remove(arguments: RemoveArguments, invocation: &mut Invocation) -> 
 /// Asks whether to remove a directory, given the settings that would end with it.
 async fn confirm(path: &FilePath, affected: &str) -> Result<()> {
     let warning = format!("{path} has {affected}");
-    if streams::simulated().is_some() || !io::stdin().is_terminal() {
+    if !is_attended() {
         return Err(CliError::usage(format!("{warning}: use --yes to remove it")));
     }
     let is_confirmed = blocking(move || ask(&format!("{warning}. Remove it?"))).await.unwrap_or(false);

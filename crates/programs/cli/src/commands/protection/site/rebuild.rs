@@ -17,6 +17,7 @@ use super::SiteOptions;
 use crate::commands::cluster::job;
 use crate::commands::protection::tiering_keys::{Needed, TieringKeyOptions};
 use crate::commands::recovery::repo::open::read_kit;
+use crate::ui::confirmation::Confirmation;
 use crate::ui::passphrase::{PassphraseSource, Prompt};
 use crate::ui::{Format, Output, text, warn};
 use crate::{CliError, Invocation, Result};
@@ -56,6 +57,8 @@ pub struct Adopt {
     /// Use the site's saved address even if the kit has another
     #[arg(long)]
     trust_address: bool,
+    #[command(flatten)]
+    confirmation: Confirmation,
 }
 
 impl Rebuild {
@@ -149,13 +152,16 @@ pub fn print_rebuilt(job: &v1::Job, report: &v1::RebuildReport, output: &mut Out
 
 impl Adopt {
     pub async fn run(self, invocation: &mut Invocation) -> Result<()> {
-        let Self { name, kit, credentials_file, profile, instance_role, trust_address } = self;
+        let Self { name, kit, credentials_file, profile, instance_role, trust_address, confirmation } = self;
         let client = invocation.connect().await?;
         let site = client.get_site(&name).await?;
         let found = read_kit(&kit)?.repository;
         if site.repository != found {
             return Err(CliError::usage(format!("{} is not the kit of site {name}", kit.display())));
         }
+        confirmation
+            .require(format!("Any other cluster that backs up to site {name} is fenced, and becomes read-only."))
+            .await?;
         let options = SiteOptions { credentials_file, profile, instance_role, ..SiteOptions::default() };
         adopt(&client, &kit, options, trust_address).await?;
         let before = site;

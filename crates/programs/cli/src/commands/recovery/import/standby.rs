@@ -17,6 +17,7 @@ use crate::commands::cluster::job;
 use crate::commands::protection::backup;
 use crate::commands::protection::site::{AccessOptions, SiteOptions};
 use crate::commands::recovery::repo::open::{RepositoryOptions, locate, read_kit};
+use crate::ui::confirmation::Confirmation;
 use crate::ui::problem;
 use crate::ui::{Output, notify, text};
 use crate::{CliError, Invocation, Result};
@@ -38,6 +39,8 @@ pub struct Follow {
     /// Start the job and return, rather than wait until the standby is up to date
     #[arg(long)]
     detach: bool,
+    #[command(flatten)]
+    confirmation: Confirmation,
 }
 
 /// Arguments of `cluster promote`.
@@ -68,14 +71,18 @@ pub struct Promote {
     /// Use this AWS profile [default: AWS_PROFILE]
     #[arg(long, value_name = "NAME")]
     profile: Option<String>,
+    #[command(flatten)]
+    confirmation: Confirmation,
 }
 
 pub async fn follow(arguments: Follow, invocation: &mut Invocation) -> Result<()> {
-    let Follow { repository, policy, detach } = arguments;
+    let Follow { repository, policy, detach, confirmation } = arguments;
     if repository.deleted {
         return Err(CliError::usage("a standby does not follow deleted backups"));
     }
     let client = invocation.connect().await?;
+    let consequence = "This cluster becomes a read-only standby. Any changes that exist only here are discarded.";
+    confirmation.require(consequence.to_owned()).await?;
     let started = if repository.is_selected() {
         let follow = v1::FollowRepository { policy: policy.unwrap_or_default(), has_kit: repository.kit()?.is_some() };
         client.start_restore(repository.grant(None, start_restore_request::Scope::Follow(follow)).await?).await?
@@ -98,6 +105,11 @@ pub async fn promote(arguments: Promote, invocation: &mut Invocation) -> Result<
     let mut request = PromoteRequest { dry_run, force, no_adopt, new_authority, test, ..Default::default() };
     let followed = restores.find(|job| job.standby.is_some() && !test);
     let others = followed.map(|job| arguments.add_sites(&job, &mut request)).transpose()?.unwrap_or_default();
+    if !dry_run && !test {
+        let consequence = "This cluster becomes the primary. Another primary is fenced, and its changes that have not \
+                           reached the site will be missing here.";
+        arguments.confirmation.require(consequence.to_owned()).await?;
+    }
     let response = client.promote(request).await?;
     let output = &mut invocation.output;
     if !response.checks.is_empty() {
