@@ -64,7 +64,12 @@ impl Remedy {
                 all.push(remedy);
             }
         }
-        all.sort_by_key(Self::is_destructive);
+        Self::sort(all);
+    }
+
+    /// Moves the destructive remedies behind the others. Only the dismissal of an alert follows them, since it is the last step.
+    pub fn sort(remedies: &mut [Self]) {
+        remedies.sort_by_key(|remedy| (remedy.known_action() == Some(Action::DismissAlert), remedy.is_destructive()));
     }
 
     /// Returns what is advised before a destructive remedy wherever that occurs. The alternatives of the other destructive

@@ -129,3 +129,10 @@ fn destructive_remedy_comes_after_its_safe_alternative() {
         assert_eq!(Vec::from_iter(remedies.iter().map(Remedy::is_destructive)), [false, true], "{remedies:?}");
     }
 }
+
+#[test]
+fn alert_is_dismissed_after_its_repair_even_if_that_is_destructive() {
+    let mut remedies = [Remedy::dismiss_alert("changes_lost"), Remedy::accept_loss(), Remedy::list_damaged_files()];
+    Remedy::sort(&mut remedies);
+    assert_eq!(remedies, [Remedy::list_damaged_files(), Remedy::accept_loss(), Remedy::dismiss_alert("changes_lost")]);
+}

@@ -82,7 +82,7 @@ impl<'a> AlertGroup<'a> {
         if !self.cause.typed_remedies().contains(&wait) {
             remedies.retain(|remedy| *remedy != wait);
         }
-        remedies.sort_by_key(Remedy::is_destructive);
+        Remedy::sort(&mut remedies);
         remedies
     }
 

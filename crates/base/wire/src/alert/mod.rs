@@ -122,7 +122,7 @@ impl v1::Alert {
                 distinct.push(remedy);
             }
         }
-        distinct.sort_by_key(Remedy::is_destructive);
+        Remedy::sort(&mut distinct);
         let remedy = Vec::from_iter(distinct.iter().map(Remedy::for_shell)).join(" ");
         Self { remedy, remedies: distinct.iter().map(Into::into).collect(), ..self }
     }
