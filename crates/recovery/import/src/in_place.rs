@@ -11,8 +11,8 @@ use control::optional;
 use namespace::View;
 use runtime::Seed;
 use serde::{Deserialize, Serialize};
-use types::problem::{Remedy, Span};
-use types::{Account, Attributes, ErrorKind, FileKind, Lin, Name, QuotaState, text};
+use types::problem::{Problem, Remedy, Span};
+use types::{Account, Attributes, ErrorKind, FileKind, Limits, Lin, Name, OperationError, QuotaState, text};
 use wire::{ErrorCode, Failure, v1};
 
 /// Paths that are listed; all are counted.
@@ -172,12 +172,10 @@ impl Growth {
                 let needed = i128::from(used) + more;
                 let Some(limit) = limit.filter(|limit| more > 0 && needed > i128::from(*limit)) else { continue };
                 let owner = match account {
-                    Account::Directory(lin) => {
-                        let path = live.directory_path(lin)?.unwrap_or_default();
-                        Span::path(String::from_utf8_lossy(&path).replace(char::is_control, "?"))
-                    }
+                    Account::Directory(lin) => directory_subject(live, lin)?,
                     _ => Span::value(cluster::accounts::read_directory(live)?.account_name(account)),
                 };
+                let raise = raise_quota(account, &owner, quota.limits, u64::try_from(needed).unwrap_or(u64::MAX));
                 let message = text!(
                     "the {} would bring {} to {} {}, but its quota is {}, so nothing was changed: raise \
              it, or choose a smaller path",
@@ -187,12 +185,38 @@ impl Growth {
                     unit,
                     limit
                 );
-                return Err(Failure::new(ErrorKind::OverQuota, ErrorCode::OverQuota, message)
-                    .remedy(Remedy::raise_quota())
-                    .into());
+                return Err(Failure::new(ErrorKind::OverQuota, ErrorCode::OverQuota, message).remedy(raise).into());
             }
         }
         Ok(())
+    }
+}
+
+/// Returns the error of an exceeded directory quota with the path of that directory, or `None` for any other error. Performs
+/// blocking I/O.
+pub(crate) fn explain_quota(live: &View, error: &OperationError) -> Result<Option<Problem>, namespace::Failure> {
+    let &OperationError::OverQuota { account, used, needed, limit, .. } = error else { return Ok(None) };
+    let Account::Directory(lin) = account else { return Ok(None) };
+    let owner = directory_subject(live, lin)?;
+    // More files may follow, so the advice is to double the limit at least, as in the alert about a full quota.
+    let bytes = used.saturating_add(needed).max(limit.saturating_mul(2));
+    let raise = raise_quota(account, &owner, live.quota(account)?.limits, bytes);
+    let remedies = vec![Remedy::delete_quota_files(), raise];
+    Ok(error.explain_quota(owner.into()).map(|problem| Problem { remedies, ..problem }))
+}
+
+fn directory_subject(live: &View, lin: Lin) -> Result<Span, namespace::Failure> {
+    let path = live.directory_path(lin)?.unwrap_or_default();
+    Ok(Span::path(String::from_utf8_lossy(&path).replace(char::is_control, "?")))
+}
+
+/// Returns the remedy that makes room for `bytes` in total. It has arguments only for a directory without a limit on inodes,
+/// because its command would remove that limit.
+fn raise_quota(account: Account, owner: &Span, limits: Limits, bytes: u64) -> Remedy {
+    if matches!(account, Account::Directory(_)) && limits.inodes.is_none() {
+        Remedy::raise_directory_quota(&owner.text, format!("{}MiB", bytes.div_ceil(1 << 20)))
+    } else {
+        Remedy::raise_quota()
     }
 }
 

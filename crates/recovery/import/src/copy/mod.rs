@@ -29,7 +29,7 @@ use self::fetch::{Payload, Wanted, read_options};
 use self::session::{NewBlock, Publisher};
 use crate::job::{Job, PathFailure, Report, Scope};
 use crate::plan::{Data, Item, UNIT_BYTES, UNIT_ROWS};
-use crate::{ImportContext, ImportError, Result, overwrite};
+use crate::{ImportContext, ImportError, Result, in_place, overwrite};
 
 /// Smaller files use the placement group of their directory (docs/protocols/storage-data.md#block-integrity).
 const SMALL_FILE_LENGTH: u64 = 1 << 20;
@@ -125,7 +125,10 @@ impl Copier<'_> {
             failures.push(created.as_ref().err().cloned());
             steps.push(created.map(|create| self.steps(item, create)).unwrap_or_default());
         }
-        let rejections = self.session.apply(steps).await?.into_iter().map(|error| error.as_ref().map(rejected));
+        let mut rejections = Vec::new();
+        for error in self.session.apply(steps).await? {
+            rejections.push(self.failure(error).await);
+        }
         Ok(failures.into_iter().zip(rejections).map(|(failure, rejection)| failure.or(rejection)).collect())
     }
 
@@ -211,7 +214,19 @@ impl Copier<'_> {
     }
 
     async fn apply(&self, step: ImportStep) -> Result<Option<PathFailure>> {
-        Ok(self.session.apply(vec![vec![step]]).await?.pop().flatten().as_ref().map(rejected))
+        let error = self.session.apply(vec![vec![step]]).await?.pop().flatten();
+        Ok(self.failure(error).await)
+    }
+
+    /// Words a rejection. An exceeded quota names its directory, unless the path cannot be read.
+    async fn failure(&self, error: Option<types::OperationError>) -> Option<PathFailure> {
+        let error = error?;
+        let unnamed = rejected(&error);
+        if error.kind() != ErrorKind::OverQuota {
+            return Some(unnamed);
+        }
+        let named = Box::pin(self.context.state.read_local(move |view| in_place::explain_quota(&view, &error))).await;
+        Some(named.ok().flatten().map_or(unnamed, |reason| PathFailure::Rejected(ErrorKind::OverQuota, reason)))
     }
 
     /// Returns the step that creates an item: under its first name if it is complete, and otherwise empty and unnamed.

@@ -146,7 +146,8 @@ fn restore_paths(admin: &Cli) {
     assert!(admin.bytes("fs cat /undeleted") == fs::read(admin.dir().join("block")).unwrap());
     admin.ok("fs mkdir /small");
     admin.ok("quota set /small --bytes 1KiB");
-    admin.fails(&format!("{file} /small/file"), "quota");
+    let refusal = admin.fails(&format!("{file} /small/file"), "quota exceeded for /small:");
+    assert!(refusal.stderr.contains("`holdfast quota set /small --bytes "), "{}", refusal.stderr);
 
     contents(&admin.dir().join("bucket/objects")).keys().for_each(|object| fs::write(object, "lost").unwrap());
     let code =
