@@ -234,6 +234,11 @@ impl CliError {
         Problem { code: self.code().to_string(), ..problem }
     }
 
+    /// Returns the error as a warning, which keeps its remedies and says what follows from it.
+    pub(crate) fn warning(&self, consequence: impl Into<Problem>) -> Problem {
+        Problem::join([self.explain(), consequence.into()], "; ")
+    }
+
     fn classify(&self) -> (Exit, ErrorCode) {
         match self {
             Self::Client(error) => (error.kind().into(), error.code()),

@@ -14,7 +14,7 @@ use wire::v1;
 use crate::commands::recovery::repo::kit::{key_objects, open_registered};
 use crate::commands::recovery::repo::open::read_kit;
 use crate::ui::passphrase::{PassphraseSource, Prompt};
-use crate::ui::{Format, notify, warn};
+use crate::ui::{Format, notify, warn_of};
 use crate::{CliError, Result};
 
 /// Keys granted with one request.
@@ -71,7 +71,7 @@ impl TieringKeyOptions {
             let public = client.prepare_tiering_key(request).await?.public_key;
             let public = public.as_ref().try_into().map_err(|_| malformed())?;
             let missing = Box::pin(missing_keys(site, needed, client)).await.unwrap_or_else(|error| {
-                warn(format, &error);
+                warn_of(format, error.explain());
                 Vec::new()
             });
             if missing.is_empty() {
@@ -90,7 +90,7 @@ impl TieringKeyOptions {
             }
         }
         let fatal = if has_any { None } else { failures.pop() };
-        failures.iter().for_each(|failure| warn(format, failure));
+        failures.iter().for_each(|failure| warn_of(format, failure.explain()));
         fatal.map_or(Ok(()), Err)
     }
 
@@ -138,7 +138,7 @@ async fn send(
         for key in batch {
             match key.rewrap(site.repository, private, public, &seed) {
                 Ok(key) => keys.push(key.encode().into()),
-                Err(error) => warn(format, &error),
+                Err(error) => warn_of(format, error.explain()),
             }
         }
         client.grant_keys(v1::GrantKeysRequest { site: site.id.0, keys }).await?;

@@ -194,7 +194,7 @@ async fn restore(arguments: Arguments, all: &[Opened], spool: &Spool, invocation
 
 /// Returns the warning that a restore goes on with another kit, with the remedies of the error that it has met.
 fn continuing_with(kit: String, error: &CliError) -> Problem {
-    Problem::join([error.explain(), types::text!("continuing with {}", kit).into()], "; ")
+    error.warning(types::text!("continuing with {}", kit))
 }
 
 /// Warns if a backup is unfinished, incomplete or old. The files matter more, so a failure to find that out is ignored.

@@ -29,7 +29,7 @@ use crate::commands::protection::tiering_keys::TieringKeyOptions;
 use crate::commands::recovery::repo;
 use crate::commands::sharing::user;
 use crate::ui::passphrase::PassphraseSource;
-use crate::ui::{Format, notify, warn};
+use crate::ui::{Format, notify, warn, warn_of};
 use crate::{CliError, Invocation, Result};
 
 pub const EXAMPLES: &[&str] = &["holdfast apply -f backup.toml --dry-run", "holdfast apply -f backup.toml"];
@@ -134,7 +134,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     // Not an error: a new cluster is often configured before its data arrives.
     for path in declared.policy.values().flat_map(|policy| &policy.patch.paths) {
         if let Err(error) = policy::check_root(&client, &path.0).await {
-            warn(format, &format!("{error}; backups of {} will fail until this is fixed", path.0));
+            warn_of(format, error.warning(format!("backups of {} will fail until this is fixed", path.0)));
         }
     }
     let mut pending = accounts::Pending::default();

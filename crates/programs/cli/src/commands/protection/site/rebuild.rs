@@ -19,7 +19,7 @@ use crate::commands::protection::tiering_keys::{Needed, TieringKeyOptions};
 use crate::commands::recovery::repo::open::read_kit;
 use crate::ui::confirmation::Confirmation;
 use crate::ui::passphrase::{PassphraseSource, Prompt};
-use crate::ui::{Format, Output, text, warn};
+use crate::ui::{Format, Output, text, warn_of};
 use crate::{CliError, Invocation, Result};
 
 /// Arguments of `site rebuild`.
@@ -69,7 +69,7 @@ impl Rebuild {
         let format = invocation.output.format();
         if let Err(error) = Box::pin(self.grant_keys(&client, format)).await {
             let advice = "the nodes cannot read the new copies of tiered data until you run `holdfast fs tier` on it";
-            warn(format, &format!("{error}; {advice}"));
+            warn_of(format, error.warning(advice));
         }
         result
     }
