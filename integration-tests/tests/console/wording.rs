@@ -117,6 +117,19 @@ fn refusals_point_to_the_control_that_helps() {
 }
 
 #[test]
+fn snapshot_is_deleted_only_after_a_typed_confirmation() {
+    let cluster = Cluster::formed(1).unwrap();
+    let cli = cluster.cli(1);
+    let admin = Session::open(cli.ok("console").trim());
+    cli.ok("snapshot create monday");
+    let path = format!("/snapshots/{}/delete", cli.json("snapshot list")["id"]);
+    admin.expect("/snapshots", &[path.as_str()]);
+    admin.expect(&path, &["name=\"confirm\""]);
+    error_at(&post(&admin, &path, "unused="), "confirm");
+    assert_eq!(post(&admin, &path, "confirm=confirm").status, 303);
+}
+
+#[test]
 fn full_quota_is_named_and_can_be_raised() {
     let cluster = Cluster::formed(1).unwrap();
     let cli = cluster.cli(1);

@@ -31,7 +31,7 @@ pub fn routes() -> Router<App> {
         .route("/files/access", post(permissions::check))
         .route("/files/versions", get(versions::show))
         .route("/snapshots", get(snapshots::list).post(snapshots::create))
-        .route("/snapshots/{id}/delete", post(snapshots::delete))
+        .route("/snapshots/{id}/delete", get(snapshot::show_deletion).post(snapshot::delete))
         .route("/backups", get(backups::list))
         .route("/backups/hold", post(|page| backups::edit(page, Edit::Hold)))
         .route("/backups/release", post(|page| backups::edit(page, Edit::Release)))

@@ -1,4 +1,4 @@
-//! One snapshot: its lock, and rollbacks to it.
+//! One snapshot: its lock, its deletion, and rollbacks to it.
 //!
 //! A rollback starts as a dry run. Only the page of that dry run, which lists the changes, can start the real one.
 //! An undo is a rollback with a filter, which stays in the URL of that page.
@@ -92,6 +92,33 @@ async fn submit_lock(client: &Client, snapshot: SnapshotId, fields: &Fields) -> 
         policy::parse_duration(fields.text("period")).map_err(|error| PageError::invalid(error).at("period"))?;
     client.lock_snapshot(snapshot, period).await?;
     Ok(())
+}
+
+pub async fn show_deletion(page: Page, Path(id): Path<u64>) -> PageResult {
+    let snapshot = find(&page.client().await?, id).await?;
+    Ok(render_deletion(&page, &snapshot, &Fields::default()))
+}
+
+pub async fn delete(page: Page, Path(id): Path<u64>, Form(fields): Form<Fields>) -> PageResult {
+    let client = page.client().await?;
+    let snapshot = find(&client, id).await?;
+    if let Err(error) = fields.require_confirmation() {
+        return Ok(render_deletion(&page, &snapshot, &fields.rejected(error)));
+    }
+    client.delete_snapshot(snapshot.id).await?;
+    Ok(page.redirect("/snapshots", "Deleted the snapshot. Its space is reclaimed in the background."))
+}
+
+fn render_deletion(page: &Page, snapshot: &Snapshot, fields: &Fields) -> Response {
+    let action = format!("/snapshots/{}/delete", snapshot.id.0);
+    let frame = Frame::new("Delete", &action, "Snapshots/Delete", "Delete snapshot");
+    let controls = fields.confirmation("Files that only this snapshot contains will be lost.");
+    let body = html! {
+        nav.crumbs { a href="/snapshots" { "All snapshots" } }
+        (fields.card(page, &frame, controls))
+    };
+    let title = format!("Snapshot {}", web::name::display(snapshot.name.as_bytes()));
+    fields.respond(page.render(&title, body))
 }
 
 pub async fn preview(page: Page, Path(id): Path<u64>, Form(fields): Form<Fields>) -> PageResult {

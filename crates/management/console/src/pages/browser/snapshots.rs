@@ -1,9 +1,8 @@
-//! Lists, creates and deletes snapshots.
+//! Lists and creates snapshots.
 
 use axum::Form;
-use axum::extract::Path;
 use maud::{Markup, html};
-use types::{Name, Snapshot, SnapshotId, SnapshotState};
+use types::{Name, Snapshot, SnapshotState};
 
 use super::location::{Location, Source, number};
 use crate::form::Fields;
@@ -57,8 +56,6 @@ fn row(page: &Page, snapshot: &Snapshot, space: &wire::v1::RetainedSpace) -> Mar
     let exclusive_bytes = space.exclusive_bytes.get(&snapshot.id.0).copied().unwrap_or_default();
     let is_live = snapshot.state == SnapshotState::Live;
     let root = Location { source: Source::Snapshot(snapshot.id), path: types::RelativePath::root() };
-    let name = web::name::display(snapshot.name.as_bytes());
-    let question = format!("Delete snapshot {name}? Files that only it contains will be lost.");
     html! {
         tr {
             td { (ui::name(snapshot.name.as_bytes())) }
@@ -85,7 +82,7 @@ fn row(page: &Page, snapshot: &Snapshot, space: &wire::v1::RetainedSpace) -> Mar
                     }
                 }
                 @if snapshot.is_visible() && snapshot.pins == 0 && snapshot.locked_until.is_none() && page.may("Snapshots/Delete") {
-                    (page.button(&format!("/snapshots/{}/delete", snapshot.id.0), "Delete", Some(question.as_str())))
+                    a.button.danger href={ "/snapshots/" (snapshot.id.0) "/delete" } { "Delete" }
                 }
             } }
         }
@@ -105,9 +102,4 @@ async fn submit(page: &Page, name: &str) -> Result<()> {
     Name::new(name.to_owned()).map_err(PageError::invalid)?;
     page.client().await?.create_snapshot(name).await?;
     Ok(())
-}
-
-pub async fn delete(page: Page, Path(id): Path<u64>) -> PageResult {
-    page.client().await?.delete_snapshot(SnapshotId(id)).await?;
-    Ok(page.redirect("/snapshots", "Deleted the snapshot. Its space is reclaimed in the background."))
 }
