@@ -38,9 +38,15 @@ async fn publish_waits_for_older_blocks_when_session_is_full() {
     let mut older = Vec::new();
     for number in 0..2 {
         let mut writer = session.write_file(target(&format!("older-{number}")));
-        let replicas = cluster.state().replicas.len();
         writer.write(0, &content(2, 13_000_000)).await.unwrap();
-        cluster.until("a put", |state| state.replicas.len() > replicas).await;
+        // Puts of the previous writer may still arrive. Only a block after the published ones begins another gap.
+        cluster
+            .until("a put after the published blocks", |state| {
+                let extents = state.files.values().flat_map(|file| file.extents.values());
+                let published = extents.map(|new| new.extent.block.sequence).max();
+                state.replicas.keys().any(|(block, _)| Some(block.sequence) > published)
+            })
+            .await;
         older.push(writer);
         let created = session.create_small_files(vec![small(&format!("newer-{number}"), bytes.clone())]);
         if number == 0 {
