@@ -130,7 +130,8 @@ fn survivor_continues_alone_and_fences_the_former_members() {
         stop(&mut cluster, &[1]);
         start(&mut cluster, &[2, 3]);
         cluster.cli(2).fails("backup run daily", "this cluster is fenced");
-        let fenced = || Some(cluster.cli(2).run("status").text()).filter(|it| it.contains("site_not_owned")).ok_or("no alert");
+        let fenced =
+            || Some(cluster.cli(2).run("status").text()).filter(|it| it.contains("site_not_owned")).ok_or("no alert");
         let status = wait_for("the alert about the site", Duration::from_mins(3), fenced).unwrap();
         assert!(status.contains("adopted with newer metadata") && !status.contains("Another cluster"), "{status}");
         cluster.node(1).start_with(&[option]).unwrap();

@@ -56,8 +56,8 @@ pub async fn show(page: Page, name: &JobName) -> PageResult {
         @for warning in &restore.warnings { (ui::alert(Tone::Warn, problem::note(&page, warning))) }
         section.card { (facts(&job, &restore)) (buttons(&page, &job, &restore)) }
         @if !job.problems.is_empty() { (problems(&page, &job)) }
-        @if !restore.failures.is_empty() { (ui::card("Not restored", notes(&restore.failures, restore.failed))) }
-        (rollback_notes(&rollback))
+        @if !restore.failures.is_empty() { (ui::card("Not restored", notes(&page, &restore.failures, restore.failed))) }
+        (rollback_notes(&page, &rollback))
     };
     Ok(page.render(&format!("Job {name}"), if job.has_ended() { body } else { ui::live("job", body) }))
 }
@@ -179,7 +179,7 @@ const fn restored_path(job: &RestoreJob) -> Option<&v1::RestorePath> {
 /// Shows what an undo has left, and the settings that came back with their directories.
 pub fn rollback_notes(page: &Page, report: &RollbackJob) -> Markup {
     html! {
-        @if !report.permission_notes.is_empty() { (ui::card("Permissions", notes(&report.permission_notes, 0))) }
+        @if !report.permission_notes.is_empty() { (ui::card("Permissions", notes(page, &report.permission_notes, 0))) }
         @if report.left > 0 { (ui::card("Left as they are", lines(&report.left_paths, report.left))) }
         @if !report.reattached.is_empty() { (ui::card("Restored settings", lines(&report.reattached, 0))) }
     }
@@ -199,10 +199,10 @@ fn paragraphs(listed: &[Markup], total: u64) -> Markup {
 }
 
 /// Like [`lines`], followed by each of their remedies once.
-fn notes(listed: &[v1::Problem], total: u64) -> Markup {
-    let sentences = Vec::from_iter(listed.iter().map(ToString::to_string));
-    let all = Problem::join(listed.iter().map(Problem::from), "");
-    html! { (lines(&sentences, total)) (problem::remedies(None, &all.remedies)) }
+fn notes(page: &Page, listed: &[v1::Problem], total: u64) -> Markup {
+    let listed: Vec<_> = listed.iter().map(Problem::from).collect();
+    let texts: Vec<_> = listed.iter().map(|note| problem::text(&note.text)).collect();
+    html! { (paragraphs(&texts, total)) (problem::remedies(Some(page), &Problem::join(listed, "").remedies)) }
 }
 
 fn origin(job: &RestoreJob) -> Markup {
