@@ -151,6 +151,16 @@ impl ClientError {
             Self::OutcomeUnknown { .. } | Self::NoPlacement => {
                 Problem::opaque(self.to_string()).remedy(Remedy::show_nodes())
             }
+            // The numbers of inodes and blocks are for the log. The caller knows the path, and puts it first.
+            Self::Damaged { source, .. } => {
+                text!("a block of the file is damaged: {}", source.to_string()).remedy(Remedy::list_damaged_files())
+            }
+            Self::BadExtent { .. } => text!("the metadata of the file is damaged").remedy(Remedy::check_metadata()),
+            Self::FileChanged { .. } => text!("the file was truncated while it was being read: read it again").into(),
+            Self::CloneConflict { .. } => {
+                text!("the file keeps changing while it is being cloned: take a snapshot and clone from that").into()
+            }
+            Self::NotAFile { .. } => text!("it is not a regular file").into(),
             _ => Problem::opaque(self.to_string()),
         };
         problem.or_code(self.code())

@@ -435,6 +435,18 @@ impl OperationError {
             Self::NoXattr { name, .. } => return Some(format!("it has no extended attribute {name:?}")),
             Self::XattrExists { name, .. } => return Some(format!("it already has extended attribute {name:?}")),
             Self::Locked { held, .. } => return Some(format!("the file is locked: {held}")),
+            Self::NotCloneable { reason, .. } => return Some(format!("cannot clone that range: {reason}")),
+            Self::TooManyLocks { limit, .. } => {
+                return Some(format!("the file has reached the limit of {limit} locks"));
+            }
+            Self::TooDeep { limit, .. } => {
+                return Some(format!("a directory more than {limit} levels deep cannot contain subdirectories"));
+            }
+            Self::QuotaTooDeep { limit, .. } => {
+                return Some(format!(
+                    "a directory with a quota may be at most {limit} levels deep: set quotas closer to the root"
+                ));
+            }
             Self::NoInode { .. } => "the file or directory does not exist",
             Self::NotDirectory { .. } => "it is not a directory",
             Self::IsDirectory { .. } => "it is a directory",
