@@ -72,7 +72,8 @@ fn named_quota(event: &AuditEvent, directory: &Directory) -> Option<String> {
     Some(event.resource.replacen(subject, &directory.account_name(account), 1))
 }
 
-/// Returns whether the resource of an event is a path, or belongs to an action on files, which may name one anywhere.
+/// Returns whether the resource of an event contains an absolute path, or belongs to an action on files, which may also give a
+/// bare name.
 fn may_name_file(event: &AuditEvent) -> bool {
     const ON_FILES: [Action; 12] = [
         Action::StartRestore,
@@ -88,7 +89,8 @@ fn may_name_file(event: &AuditEvent) -> bool {
         Action::SetAcl,
         Action::CloseFile,
     ];
-    event.resource.starts_with('/') || ON_FILES.contains(&event.action)
+    let mut words = event.resource.split([' ', '=', '"']);
+    words.any(|word| word.starts_with('/')) || ON_FILES.contains(&event.action)
 }
 
 /// Removes the names of files from the error of a record, if the caller may not see them.

@@ -273,6 +273,10 @@ fn spread_is_reported_and_the_incident_lasts_until_each_file_is_restored_or_acce
         cli.ok(&format!("{DISMISS} --accept /sales/1.pdf /sales/2.pdf /moved"));
         assert_eq!(summary(cli), None);
         cli.exits(0, "audit").assert_stdout("accept=/moved");
+        let remote = cluster.cli_without_cluster();
+        remote.ok("user create vera --role viewer");
+        let viewed = remote.ok("--context vera audit");
+        assert!(viewed.contains("alert.dismiss") && !viewed.contains("/moved"), "{viewed}");
     });
 }
 
