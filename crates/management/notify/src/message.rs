@@ -182,10 +182,9 @@ impl Message {
     pub fn title(&self) -> String {
         let sections = self.sections();
         let start = format!("[{}] Holdfast", self.origin.name);
-        let Some(Section { state, summary, .. }) = sections.first() else { return format!("{start}: test") };
+        let Some(Section { state, headline, .. }) = sections.first() else { return format!("{start}: test") };
         let more = if sections.len() > 1 { format!(" (and {} more)", sections.len() - 1) } else { String::new() };
-        let sentence = summary.split(". ").next().unwrap_or_default().trim_end_matches('.');
-        format!("{start} {state}: {sentence:.TITLE_LENGTH_MAX$}{more}")
+        format!("{start} {state}: {headline:.TITLE_LENGTH_MAX$}{more}")
     }
 
     pub fn text(&self) -> String {
@@ -234,7 +233,8 @@ impl Message {
 struct Section {
     /// The severity, or `resolved`.
     state: String,
-    summary: String,
+    /// The first sentence of `text`.
+    headline: String,
     text: String,
 }
 
@@ -244,8 +244,9 @@ impl Section {
         let v1::Alert { code, start_time, .. } = group.cause;
         let since = Span::time(Timestamp { seconds: start_time.unwrap_or_default().seconds, nanoseconds: 0 });
         let state = group.severity().name();
-        let summary = format!("{prefix}{}", shown(group.cause.summary_text()));
-        let mut lines = vec![summary.clone(), format!("  At risk: {}", shown(group.risk_text()))];
+        let summary = group.cause.summary_text();
+        let headline = format!("{prefix}{}", shown(summary.first_sentence()));
+        let mut lines = vec![format!("{prefix}{}", shown(summary)), format!("  At risk: {}", shown(group.risk_text()))];
         for alert in &group.consequences {
             let risk = group.further_risk(alert).map(|risk| text!(" {}", risk)).unwrap_or_default();
             lines.push(format!("  Consequence: {}{}", shown(alert.summary_text()), shown(risk)));
@@ -259,13 +260,14 @@ impl Section {
             lines.extend(command.map(|command| format!("    In a shell: `{command}`")));
         }
         lines.push(format!("  Alert: {code} ({state}), since {}", shown(since.into())));
-        Self { state, summary, text: lines.join("\n") }
+        Self { state, headline, text: lines.join("\n") }
     }
 
     fn resolved(group: &AlertGroup<'_>, zone: &TimeZone) -> Self {
         let shown = |alert: &v1::Alert| inert(&alert.summary_text().in_zone(zone));
         let text = format!("Resolved: {}", Vec::from_iter(group.members().map(shown)).join("\n  Also resolved: "));
-        Self { state: "resolved".to_owned(), summary: shown(group.cause), text }
+        let headline = inert(&group.cause.summary_text().first_sentence().in_zone(zone));
+        Self { state: "resolved".to_owned(), headline, text }
     }
 }
 
@@ -299,6 +301,13 @@ mod tests {
             );
         }
         assert_eq!(json["firing"][0]["subject"], NAME);
+    }
+
+    #[test]
+    fn title_is_the_first_sentence_even_if_a_name_has_a_full_stop() {
+        let summary = text!("{} is nearly full. It has 9 files.", Span::path("/Dr. Lee"));
+        let title = message(&AlertCode::QuotaNearlyFull.alert("", summary)).title();
+        assert!(title.contains(": /Dr. Lee is nearly full") && !title.contains("9 files"), "{title}");
     }
 
     #[test]

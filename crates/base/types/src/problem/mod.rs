@@ -28,7 +28,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 pub use self::actions::Action;
 pub use self::remedy::{Definition, Means, Parameter, Remedy};
-pub use self::text::{Kind, Span, Text, placeholder_count};
+pub use self::text::{Kind, Span, Text, is_wordless, placeholder_count};
 use crate::encoding;
 
 /// The first byte of a problem's binary encoding, unless that is a plain sentence. It never occurs in UTF-8.

@@ -197,6 +197,22 @@ impl Text {
         self.0.into_iter().map(cut).collect()
     }
 
+    /// Returns the first sentence, without its full stop. A full stop within a name or a detail does not end it.
+    #[must_use]
+    pub fn first_sentence(&self) -> Self {
+        let mut sentence = Self::default();
+        for (index, span) in self.0.iter().enumerate() {
+            let before_stop = span.text.split_once(". ").map(|(words, _)| words);
+            let before_stop = before_stop.or(span.text.strip_suffix('.').filter(|_| index + 1 == self.0.len()));
+            if let Some(words) = before_stop.filter(|_| span.kind == Kind::Words) {
+                sentence.push(Span::new(Kind::Words, words));
+                break;
+            }
+            sentence.push(span.clone());
+        }
+        sentence
+    }
+
     /// Returns the text without paths and opaque details, for a caller who may not see the names of files.
     #[must_use]
     pub fn for_viewer(&self) -> Self {
@@ -223,7 +239,8 @@ impl Text {
 
 /// Returns whether `HOLDFAST_TEST_WORDLESS` is set in a debug build. All wording is then left out of every error, note and alert,
 /// so that code which depends on the wording fails its tests.
-fn is_wordless() -> bool {
+#[doc(hidden)]
+pub fn is_wordless() -> bool {
     static IS_SET: LazyLock<bool> = LazyLock::new(|| std::env::var_os("HOLDFAST_TEST_WORDLESS").is_some());
     cfg!(debug_assertions) && *IS_SET
 }
