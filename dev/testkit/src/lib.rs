@@ -17,6 +17,7 @@ pub mod cluster;
 pub mod compare;
 mod error;
 mod inode;
+mod messages;
 pub mod power;
 mod seeds;
 mod skip;
@@ -25,6 +26,7 @@ mod tasks;
 pub mod tree;
 
 pub use error::{FileOperation, TestkitError};
+pub use messages::record_message;
 pub use seeds::{noise, number, rounds, seed, seeds, steps, uses_fixed_seeds};
 pub use skip::skip;
 pub use small_disk::SmallDisk;

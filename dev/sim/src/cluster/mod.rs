@@ -39,6 +39,8 @@ thread_local! {
 /// # Panics
 /// The test or a simulated process has panicked.
 pub fn simulate(test: impl FnOnce() + Send) {
+    // The first call reads the environment, and a simulated process does not see the real one.
+    types::problem::is_wordless();
     let seed = testkit::seed().child(std::thread::current().name().unwrap_or_default()).u64();
     World::run(seed, |current| within(current, test));
 }

@@ -1,19 +1,14 @@
 //! An alert that a cluster has raised, and the ways to follow its remedies.
 
 use std::cell::RefCell;
-use std::io::Write as _;
 use std::process::Command;
-use std::{env, fs};
 
 use sim::cluster::Output;
 use sim::cluster::patient::{eventually, wait_for};
-use types::problem::{Action, Means, Remedy};
+use types::problem::{Action, Means, Remedy, is_wordless};
 use wire::{AlertCode, AlertGroup, v1};
 
 use super::admin::{Admin, DEADLINE, SECRET};
-
-/// Names a file to which every provoked alert is appended, for a review of the wording.
-const MESSAGES_VARIABLE: &str = "HOLDFAST_TEST_MESSAGES";
 
 /// What the running test has done.
 #[derive(Default)]
@@ -74,7 +69,8 @@ impl Admin {
         for group in AlertGroup::all(&all).iter().filter(|group| group.members().any(|member| *member == message)) {
             remedies.extend(group.cause.typed_remedies());
         }
-        record_message(&message);
+        let v1::Alert { summary, risk, remedy, .. } = &message;
+        testkit::record_message(&format!("[{}] {summary}\n  {risk}\n  {remedy}", code.name()));
         LEDGER.with_borrow_mut(|ledger| {
             ledger.faults.extend(faults_of_wording(&message));
             Alert { admin: self.clone(), code, message, remedies, followed_before: ledger.followed.len() }
@@ -104,7 +100,8 @@ impl Alert {
     #[track_caller]
     pub fn look_up(&self, action: Action, finding: &str) {
         let output = self.admin.run(&self.arguments(action, "holdfast", &[]));
-        assert!(output.text().contains(finding) || output.stderr.contains(finding), "expected {finding:?}: {output}");
+        let is_printed = output.text().contains(finding) || output.stderr.contains(finding);
+        assert!(is_printed || is_wordless(), "expected {finding:?}: {output}");
     }
 
     /// Returns the options with which a remedy starts a node.
@@ -188,12 +185,4 @@ fn faults_of_wording(alert: &v1::Alert) -> Vec<String> {
     ];
     let broken = rules.into_iter().filter(|(holds, ..)| !holds);
     broken.map(|(_, fault, evidence)| format!("{} {fault}: {evidence}", alert.key())).collect()
-}
-
-fn record_message(alert: &v1::Alert) {
-    let Some(path) = env::var_os(MESSAGES_VARIABLE) else { return };
-    let v1::Alert { code, summary, risk, remedy, .. } = alert;
-    // Tests run in parallel, so each message is a single write.
-    let entry = format!("[{code}] {summary}\n  {risk}\n  {remedy}\n\n");
-    fs::File::options().create(true).append(true).open(path).unwrap().write_all(entry.as_bytes()).unwrap();
 }

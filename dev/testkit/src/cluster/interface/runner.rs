@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-use super::Output;
+use super::output::{Output, says};
 use crate::cluster::ClusterError;
 
 /// The passphrase of the sites that `Cli::add_site` adds.
@@ -69,7 +69,11 @@ pub trait Runner {
 impl dyn Runner {
     /// Runs a command to completion, whatever its exit code.
     pub fn run(&self, arguments: &(impl Arguments + ?Sized)) -> Output {
-        self.execute(&arguments.to_words(self.dir()))
+        let output = self.execute(&arguments.to_words(self.dir()));
+        if output.code != Some(0) && !output.stderr.is_empty() {
+            crate::record_message(&format!("$ holdfast {}\n{}", output.line, output.stderr));
+        }
+        output
     }
 
     /// Like `run`, with `--json`.
@@ -130,7 +134,7 @@ impl dyn Runner {
     #[track_caller]
     pub fn finds(&self, arguments: &(impl Arguments + ?Sized), finding: &str) -> Output {
         let output = self.run(arguments);
-        let is_printed = output.stderr.contains(finding) || String::from_utf8_lossy(&output.stdout).contains(finding);
+        let is_printed = says(&output.stderr, finding) || says(&String::from_utf8_lossy(&output.stdout), finding);
         assert!(output.code != Some(0) && is_printed, "expected {finding:?}: {output}");
         output
     }
