@@ -223,6 +223,31 @@ fn batches_that_are_stored_together_share_a_commit() {
 }
 
 #[test]
+fn batches_that_share_a_commit_outlast_the_loss_of_their_lease_or_session() {
+    for ends_session in [false, true] {
+        simulate(async move || {
+            let length = 6 * FULL;
+            let fixture = Fixture::new(LEASED, length).await;
+            let node = Endpoint::Unix(fixture.daemons.node(0).socket()).connect().await.unwrap();
+            let file = fixture.create("file").await;
+            fixture.write(&file, 0..2 * FULL, MIB).await;
+            fixture.vfs.sync(&file).await.unwrap();
+            fixture.proxy.stall();
+            fixture.write(&file, 2 * FULL..length, MIB).await;
+            let session = fixture.vfs.session_id().0;
+            if ends_session {
+                node.namespace().close_session(v1::CloseSessionRequest { session }).await.unwrap();
+            } else {
+                node.leases().reset(v1::ResetLeasesRequest { session, ..Default::default() }).await.unwrap();
+            }
+            fixture.proxy.release();
+            fixture.vfs.sync(&file).await.unwrap();
+            fixture.assert_stored("file", length).await;
+        });
+    }
+}
+
+#[test]
 fn stream_that_fills_the_memory_does_not_hold_up_a_small_write() {
     simulate(async || {
         let length = FULL + MIB;
