@@ -20,9 +20,10 @@ use types::{
 use wire::Failure;
 
 use super::events::{Copied, Entry, Slot};
-use super::goal::{CHANGED, Content, Metadata};
+use super::goal::{Content, Metadata};
 use super::guard::{Guard, Next};
 use super::plan::{Action, Edit, Phase, Plan, Step, Target};
+use super::reason::Reason;
 use super::{Listing, Undo};
 use crate::copy::{RestoreEntry, TreeCopy};
 use crate::restore::job_error;
@@ -320,7 +321,7 @@ impl<'a> Applier<'a> {
     /// Skips the remaining steps of a file that a client has changed since the plan was made, and reports it.
     fn skip_conflicting(&mut self, task: &Task) {
         if self.abandoned.insert(task.file) {
-            self.left.add(&task.path, CHANGED);
+            self.left.add(&task.path, Reason::Changed);
         }
     }
 }

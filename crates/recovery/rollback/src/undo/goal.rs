@@ -15,18 +15,8 @@ use types::{FileKind, Lin, Revision};
 use super::events::Slot;
 use super::files::{Files, Version};
 use super::history::{AspectHistory, History, Relocation};
+use super::reason::Reason;
 use crate::Result;
-
-pub const CHANGED: &str = "someone else has changed it since";
-const ATTRIBUTES_SHARED: &str = "its attributes stay, because no snapshot has them as others had set them";
-pub const DATA_SHARED: &str = "its data stays, because no snapshot has it as others had left it";
-const INCOMPLETE: &str = "someone else has changed it, and the file audit no longer shows whether the user has too";
-pub const INTERLEAVED: &str = "restored only as far back as someone else's last change";
-const NOT_MOVED: &str = "not moved back, because that could expose what someone else has since written in it";
-const NO_VERSION: &str = "no snapshot has an earlier version";
-const OLDER_VERSION: &str = "restored, but without someone else's changes, which are in no snapshot";
-const PRIVATE: &str = "recreated for its owner alone, because no snapshot has its permissions";
-pub const UNREADABLE: &str = "some of its data in the snapshot cannot be read, so restore it from a backup";
 
 /// The source of an inode that the undo creates.
 #[derive(Clone, Copy, Debug)]
@@ -94,7 +84,7 @@ pub struct Goal {
     /// Set if the file's own history takes it back to another directory.
     pub relocation: Option<Relocation>,
     /// Why the file cannot be restored in full, for the report.
-    pub reason: Option<&'static str>,
+    pub reason: Option<Reason>,
     /// A former path of the file, which the report shows if the file ends up without a name.
     pub path: Bytes,
 }
@@ -139,7 +129,7 @@ impl Goal {
             ..Self::absent(kind)
         };
         if !goal.wanted.is_empty() || file == Lin::ROOT {
-            goal.reason = history.is_superseded.then_some(CHANGED);
+            goal.reason = history.is_superseded.then_some(Reason::Changed);
             goal.choose_metadata(files, file, history)?;
             goal.choose_content(files, file, history)?;
             goal.spare_occupants(files)?;
@@ -150,9 +140,9 @@ impl Goal {
             }
         } else if !history.is_created_by_user && files.inode(&files.base.view, file)?.is_some() {
             // The snapshot has the file, but someone else has removed or replaced it, so it is only reported.
-            goal.reason = Some(CHANGED);
+            goal.reason = Some(Reason::Changed);
         }
-        goal.reason = history.is_incomplete.then_some(INCOMPLETE).or(goal.reason);
+        goal.reason = history.is_incomplete.then_some(Reason::Incomplete).or(goal.reason);
         let is_reversed = |moved: &Relocation| {
             goal.wanted.iter().any(|slot| slot.parent != moved.to.parent && !goal.live_names.contains_key(slot))
         };
@@ -167,7 +157,7 @@ impl Goal {
             true => BTreeSet::from([moved.to.clone()]),
             false => self.live_names.keys().cloned().collect(),
         };
-        self.reason = Some(NOT_MOVED);
+        self.reason = Some(Reason::NotMoved);
         true
     }
 
@@ -186,10 +176,10 @@ impl Goal {
                     history.data.first_by_user.is_none() && !history.data.has_other_change_after(version.taken);
                 let has_mtime = is_unwritten && self.kind != FileKind::Directory;
                 self.metadata = Some(Metadata::Saved { version, has_mtime });
-                self.reason = history.attributes.is_interleaved.then_some(INTERLEAVED).or(self.reason);
+                self.reason = history.attributes.is_interleaved.then_some(Reason::Interleaved).or(self.reason);
             }
-            _ if history.attributes.is_contested() => self.reason = Some(CHANGED),
-            _ => self.reason = Some(ATTRIBUTES_SHARED),
+            _ if history.attributes.is_contested() => self.reason = Some(Reason::Changed),
+            _ => self.reason = Some(Reason::AttributesShared),
         }
         Ok(())
     }
@@ -201,7 +191,7 @@ impl Goal {
             // Treat the removal as the user's last change of the data, so that a version from before it is chosen.
             data.record_user_change(history.renamed);
         } else if self.is_contested {
-            self.reason = Some(CHANGED);
+            self.reason = Some(Reason::Changed);
             return Ok(());
         }
         let Some(before) = data.first_by_user else { return Ok(()) };
@@ -214,10 +204,10 @@ impl Goal {
         if data.is_interleaved {
             self.is_contested = self.current.is_some() && !has_writes_of_others(files, file, data, earlier)?;
             if self.is_contested {
-                self.reason = Some(DATA_SHARED);
+                self.reason = Some(Reason::DataShared);
                 return Ok(());
             }
-            self.reason = Some(INTERLEAVED);
+            self.reason = Some(Reason::Interleaved);
         }
         let found = if earlier.is_some() { earlier } else { self.predecessor(files)? };
         let Some(found) = found else {
@@ -226,7 +216,7 @@ impl Goal {
         };
         let loses_attributes = self.current.is_none() && history.attributes.has_other_change_after(found.taken);
         if earlier.is_none() || loses_attributes || history.data.has_other_change_after(found.taken) {
-            self.reason = Some(OLDER_VERSION);
+            self.reason = Some(Reason::OlderVersion);
         }
         if files.is_unreadable(found)? {
             self.is_unreadable = true;
@@ -286,10 +276,10 @@ impl Goal {
     fn handle_missing_version(&mut self, history: &History) {
         if self.kind == FileKind::Directory {
             self.content = Some(Content::Directory { owner: history.creator.unwrap_or(0) });
-            self.reason = Some(PRIVATE);
+            self.reason = Some(Reason::Private);
             return;
         }
-        self.reason = Some(NO_VERSION);
+        self.reason = Some(Reason::NoVersion);
         if self.current.is_none() {
             self.unrestorable = std::mem::take(&mut self.wanted);
         }

@@ -14,16 +14,12 @@ use super::events::{Slot, additions, for_each_change, is_by_undo};
 use super::files::Files;
 use super::goal::Goal;
 use super::history::CACHED_MAX;
+use super::reason::Reason;
 use super::{LISTED_MAX, Selection};
 use crate::Result;
 
 /// How many directory entries are read at a time.
 const PAGE: usize = 256;
-
-const SUBSTITUTE_NAME: &str = "recreated under this name, because another file has its former one";
-const NAME_IN_USE: &str = "another file has its former name";
-const NO_DIRECTORY: &str = "its former directory cannot be restored";
-const NOT_EMPTY: &str = "it contains files that stay";
 
 /// Selects which tree a path is computed in: the live one before the undo, or the planned one after it.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -166,7 +162,7 @@ impl Layout {
                 is_changed = true;
                 self.goals.entry(file).and_modify(|goal| {
                     goal.keep_live_names();
-                    goal.reason = Some(NOT_EMPTY);
+                    goal.reason = Some(Reason::NotEmpty);
                 });
             }
         }
@@ -175,12 +171,12 @@ impl Layout {
 
     /// Reserves a slot for a file by adding it to `claims`, and returns `None`. If its directory cannot be restored or
     /// another file has the name, returns that reason for the report.
-    fn try_claim(&mut self, slot: &Slot, claims: &mut BTreeSet<Slot>) -> Result<Option<&'static str>> {
+    fn try_claim(&mut self, slot: &Slot, claims: &mut BTreeSet<Slot>) -> Result<Option<Reason>> {
         if self.ancestry(slot, Time::After)?.is_none() {
-            return Ok(Some(NO_DIRECTORY));
+            return Ok(Some(Reason::NoDirectory));
         }
         let is_free = self.files.lookup(&self.files.live, slot)?.is_none_or(|entry| self.vacates(entry.lin, slot));
-        Ok((!is_free || !claims.insert(slot.clone())).then_some(NAME_IN_USE))
+        Ok((!is_free || !claims.insert(slot.clone())).then_some(Reason::NameInUse))
     }
 
     /// Returns whether the undo takes the name `slot` away from the inode `lin`.
@@ -237,11 +233,11 @@ impl Layout {
 
 /// Gives up restoring the name `slot`, so that the file keeps its live names. A removed directory whose name is in use
 /// gets one substitute, `NAME.restored-LIN`, so that the files in it can still be restored.
-fn give_up_name(goal: &mut Goal, file: Lin, slot: &Slot, reason: &'static str) {
+fn give_up_name(goal: &mut Goal, file: Lin, slot: &Slot, reason: Reason) {
     goal.wanted.remove(slot);
     goal.keep_live_names();
     let is_removed = goal.kind == FileKind::Directory && goal.current.is_none();
-    if !is_removed || reason != NAME_IN_USE || goal.reason == Some(SUBSTITUTE_NAME) {
+    if !is_removed || reason != Reason::NameInUse || goal.reason == Some(Reason::SubstituteName) {
         goal.reason = Some(reason);
         return;
     }
@@ -250,5 +246,5 @@ fn give_up_name(goal: &mut Goal, file: Lin, slot: &Slot, reason: &'static str) {
         Ok(name) => Slot { parent: slot.parent, name },
         Err(_) => slot.beside(suffix),
     });
-    goal.reason = Some(SUBSTITUTE_NAME);
+    goal.reason = Some(Reason::SubstituteName);
 }

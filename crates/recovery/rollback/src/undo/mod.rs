@@ -18,6 +18,7 @@ mod guard;
 mod history;
 mod layout;
 mod plan;
+mod reason;
 #[cfg(test)]
 mod tests;
 

@@ -16,9 +16,10 @@ use types::{Account, AttributeChanges, Change, FileKind, Lin, NewInode, Revision
 
 use super::events::{Entry, Slot};
 use super::files::Files;
-use super::goal::{Content, Goal, Metadata, UNREADABLE};
+use super::goal::{Content, Goal, Metadata};
 use super::history::{self, Scope};
 use super::layout::{Layout, Time};
+use super::reason::Reason;
 use super::{Listing, Selection};
 use crate::Result;
 
@@ -296,7 +297,7 @@ impl Builder {
         };
         let shown = || path.as_ref().map_or_else(|| printable(&former_path), FilePath::to_string);
         if is_unreadable {
-            self.plan.failed.add(shown(), UNREADABLE);
+            self.plan.failed.add(shown(), Reason::Unreadable);
         } else if let Some(reason) = reason {
             self.plan.left.add(shown(), reason);
         }

@@ -20,6 +20,7 @@ use super::goal;
 use super::guard::{Guard, Next};
 use super::history::{History, record};
 use super::plan::{Action, Edit, Plan, Step, Target};
+use super::reason::Reason;
 
 const BOB: u32 = 1;
 const UNDO: Origin = Origin { protocol: Protocol::Undo, ..Origin::INTERNAL };
@@ -346,14 +347,14 @@ fn last_run_of_changes_is_undone_if_a_snapshot_has_the_work_of_others() {
         (
             "bob write p/a 1; ann write p/a 2; ann snap noon; bob write p/a 3; ann snap late; bob write p/a 4",
             "2",
-            goal::INTERLEAVED,
+            Reason::Interleaved,
         ),
-        ("bob write p/a 1; ann write p/a 2; ann snap noon; bob write p/a 3; bob mv p/a p/x", "2", goal::INTERLEAVED),
-        ("bob write p/a 1; ann write p/a 2; ann snap noon; bob put p/x 3; bob rm p/a", "2", goal::INTERLEAVED),
-        ("bob chmod p/a 666; ann chmod p/a 600; ann snap noon; bob chmod p/a 777", "A:600", goal::INTERLEAVED),
-        ("bob write p/a 1; ann snap noon; ann write p/a 2; bob write p/a 3", "3", goal::DATA_SHARED),
-        ("bob put p/a 1; ann snap noon; ann write p/a 2; bob write p/a 3", "3", goal::DATA_SHARED),
-        ("bob write p/a 1; ann write p/a 2; ann snap noon; bob write p/a 3; ann write p/a 4", "4", goal::CHANGED),
+        ("bob write p/a 1; ann write p/a 2; ann snap noon; bob write p/a 3; bob mv p/a p/x", "2", Reason::Interleaved),
+        ("bob write p/a 1; ann write p/a 2; ann snap noon; bob put p/x 3; bob rm p/a", "2", Reason::Interleaved),
+        ("bob chmod p/a 666; ann chmod p/a 600; ann snap noon; bob chmod p/a 777", "A:600", Reason::Interleaved),
+        ("bob write p/a 1; ann snap noon; ann write p/a 2; bob write p/a 3", "3", Reason::DataShared),
+        ("bob put p/a 1; ann snap noon; ann write p/a 2; bob write p/a 3", "3", Reason::DataShared),
+        ("bob write p/a 1; ann write p/a 2; ann snap noon; bob write p/a 3; ann write p/a 4", "4", Reason::Changed),
     ] {
         let mut fixture = Fixture::new();
         fixture.run(script);
