@@ -26,7 +26,7 @@ mod tasks;
 pub mod tree;
 
 pub use error::{FileOperation, TestkitError};
-pub use messages::record_message;
+pub use messages::{record_message, says};
 pub use seeds::{noise, number, rounds, seed, seeds, steps, uses_fixed_seeds};
 pub use skip::skip;
 pub use small_disk::SmallDisk;

@@ -1,4 +1,4 @@
-//! Collects the messages that tests provoke, for a review of their wording.
+//! Compares the wording of the messages that tests provoke, and collects them for a review.
 
 use std::io::Write as _;
 use std::{env, fs};
@@ -12,4 +12,10 @@ pub fn record_message(message: &str) {
     let mut file = fs::File::options().create(true).append(true).open(path).expect("the file can be opened");
     // Tests run in parallel, so each message is a single write.
     file.write_all(format!("{}\n\n", message.trim_end()).as_bytes()).expect("the file can be written");
+}
+
+/// Returns whether `printed` contains `text`. With `HOLDFAST_TEST_WORDLESS`, a `~` stands for any wording, so that a test goes on
+/// to check behaviour.
+pub fn says(printed: &str, text: &str) -> bool {
+    printed.contains(text) || (printed.contains('~') && env::var_os("HOLDFAST_TEST_WORDLESS").is_some())
 }

@@ -81,7 +81,8 @@ pub fn plant_dangling_xattr(node: &Path) {
 #[track_caller]
 pub fn assert_complete(alert: &Value) {
     let text = |field: &str| alert[field].as_str().unwrap_or_default();
-    assert!(["summary", "risk", "remedy"].iter().all(|field| text(field).ends_with('.')), "{alert}");
+    let is_sentence = |field| text(field).ends_with('.') || types::problem::is_wordless();
+    assert!(["summary", "risk", "remedy"].into_iter().all(is_sentence), "{alert}");
     assert!(text("since").parse::<jiff::Timestamp>().is_ok_and(|since| since.as_second() > 0), "{alert}");
 }
 

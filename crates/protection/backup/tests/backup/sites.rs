@@ -247,13 +247,14 @@ async fn job_fails_if_mount_hangs_everywhere() {
     cluster.start_all(Options { retries_max: 1, ..small() });
     let job = cluster.start_job(&policy, cluster.nodes[0]);
     let reason = cluster.fail(&job).await;
+    // After a failed assertion, the runtime would wait for the hung threads for ever.
+    cluster.shared.faults.recover_mounts();
     for node in &cluster.nodes {
         assert!(
             reason.contains(&format!("node n{node}: {} did not respond within", cluster.site_record.url)),
             "{reason}"
         );
     }
-    cluster.shared.faults.recover_mounts();
     cluster.stop().await;
 }
 

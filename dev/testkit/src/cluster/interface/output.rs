@@ -5,6 +5,7 @@
 use serde_json::Value;
 
 use crate::cluster::ClusterError;
+use crate::says;
 
 /// The result of one command.
 #[derive(Clone, Debug)]
@@ -67,12 +68,6 @@ impl Output {
         }
         Err(ClusterError::Command { arguments: self.line, code: self.code, stderr: self.stderr })
     }
-}
-
-/// Returns whether `printed` contains `text`. With `HOLDFAST_TEST_WORDLESS`, a `~` stands for any wording, so that a test goes on
-/// to check behaviour.
-pub(super) fn says(printed: &str, text: &str) -> bool {
-    printed.contains(text) || (printed.contains('~') && std::env::var_os("HOLDFAST_TEST_WORDLESS").is_some())
 }
 
 impl std::fmt::Display for Output {

@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-use super::output::{Output, says};
+use super::Output;
 use crate::cluster::ClusterError;
+use crate::says;
 
 /// The passphrase of the sites that `Cli::add_site` adds.
 pub const PASSPHRASE: &str = "correct horse battery staple";

@@ -22,7 +22,7 @@ fn is_large_download(request: &Request) -> bool {
 fn wait_for_problem(standby: &Cli, text: &str) {
     let poll = || {
         let problem = standby.json("job show restore-1")["problem"].to_string();
-        if problem.contains(text) { Ok(()) } else { Err(problem) }
+        if testkit::says(&problem, text) { Ok(()) } else { Err(problem) }
     };
     wait_for("the problem", DEADLINE, poll).unwrap();
 }
