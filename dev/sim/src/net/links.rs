@@ -17,6 +17,8 @@ pub(crate) struct Links {
     sent: BTreeMap<(MachineId, MachineId), u64>,
     /// The bytes per second that each machine can send, and as many that it can receive.
     rate: Option<u64>,
+    /// The machines whose link has another rate, while the links are limited.
+    own_rates: BTreeMap<MachineId, u64>,
     /// Until when each machine's link is busy.
     sending_until: BTreeMap<MachineId, Duration>,
     receiving_until: BTreeMap<MachineId, Duration>,
@@ -25,6 +27,10 @@ pub(crate) struct Links {
 impl Links {
     pub(crate) fn set_rate(&mut self, bytes_per_second: Option<u64>) {
         self.rate = bytes_per_second;
+    }
+
+    pub(crate) fn set_own_rate(&mut self, machine: MachineId, bytes_per_second: u64) {
+        self.own_rates.insert(machine, bytes_per_second);
     }
 
     pub(crate) fn sent(&self, from: MachineId, to: MachineId) -> u64 {
@@ -40,11 +46,13 @@ impl Links {
     pub(super) fn transmit(&mut self, from: MachineId, to: MachineId, bytes: usize, now: Duration) -> Duration {
         *self.sent.entry((from, to)).or_default() += bytes as u64;
         let Some(rate) = self.rate.filter(|_| from != to && bytes >= QUEUED_MIN) else { return now };
-        let sending = self.sending_until.entry(from).or_default();
-        let receiving = self.receiving_until.entry(to).or_default();
-        let end = now.max(*sending).max(*receiving) + Duration::from_nanos(bytes as u64 * 1_000_000_000 / rate);
-        *sending = end;
-        *receiving = end;
-        end
+        // Each link has a queue of its own, so a slow peer does not hold up a machine's other traffic.
+        let cross = |busy_until: &mut BTreeMap<MachineId, Duration>, machine| {
+            let rate = self.own_rates.get(&machine).copied().unwrap_or(rate);
+            let end = busy_until.entry(machine).or_default();
+            *end = now.max(*end) + Duration::from_nanos(bytes as u64 * 1_000_000_000 / rate);
+            *end
+        };
+        cross(&mut self.sending_until, from).max(cross(&mut self.receiving_until, to))
     }
 }

@@ -250,6 +250,12 @@ impl World {
         self.0.shared.network.with(|state| state.links.set_rate(bytes_per_second));
     }
 
+    /// Gives one machine's link another rate than [`Self::set_link_rate`] does, in bytes per second.
+    pub fn set_link_rate_of(&self, machine: &Machine, bytes_per_second: u64) {
+        self.record(format_args!("the link of {machine:?} has a rate of {bytes_per_second} bytes per second"));
+        self.0.shared.network.with(|state| state.links.set_own_rate(machine.id(), bytes_per_second));
+    }
+
     /// Returns how many bytes one machine has written to its connections with another, including those of TLS.
     pub fn sent_bytes(&self, from: &Machine, to: &Machine) -> u64 {
         self.0.shared.network.with(|state| state.links.sent(from.id(), to.id()))

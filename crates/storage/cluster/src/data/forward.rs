@@ -60,8 +60,12 @@ impl BlockWriter {
         let round_trip = |member: &Replica| self.peers.links.round_trip(member.node).unwrap_or(Duration::MAX);
         let usable = put.group.replicas.iter().filter(is_usable);
         let mut members: Vec<Replica> = usable.filter(|member| round_trip(member) <= ROUND_TRIP_MAX).cloned().collect();
-        // All puts of a node take the same way round, so that each link carries a single flow in each direction.
-        members.sort_by_cached_key(|member| (round_trip(member) > NEAR, member.node < this_node, member.node));
+        // All puts of a node take the same way round, so that each link carries a single flow in each direction. But a slow link
+        // into the head delays all members alike, so none is late. A congested head thus moves to the end, where it can be.
+        members.sort_by_cached_key(|member| {
+            let congested = self.in_flight.replica(member).last_congestion();
+            (congested, round_trip(member) > NEAR, member.node < this_node, member.node)
+        });
         let [head, rest @ ..] = &members[..] else { return None };
         if rest.is_empty() {
             return None;
@@ -140,6 +144,9 @@ impl BlockWriter {
         // The head answers when the slowest member has finished. The remainder was spent on the way to the head.
         let slowest = reported.iter().max().copied().unwrap_or_default();
         let transfer = (self.state.clock.now() - started).saturating_sub(slowest);
+        if transfer > LATE && !rest.is_empty() {
+            self.in_flight.replica(head).record_congestion(self.state.clock.now());
+        }
         Ok(reported.into_iter().map(|time| time.saturating_add(transfer)).collect())
     }
 

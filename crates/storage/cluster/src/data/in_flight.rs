@@ -27,6 +27,9 @@ const SMALL_DIVISOR: u64 = 8;
 const LATE_MAX: u8 = 3;
 /// How long a replica is written directly after a forwarded write has not reached it.
 const DIRECT_TIME: Duration = Duration::from_secs(10);
+/// How long a replica is written directly after it has lagged in a chain. A timely small write ends its lag, but does not show that
+/// it can keep up with a stream, and each new attempt holds up the stream for seconds.
+const DIRECT_TIME_AFTER_LAG: Duration = Duration::from_secs(120);
 
 /// A budget for large writes, and one for small writes.
 #[derive(Debug)]
@@ -89,6 +92,8 @@ struct History {
     /// When it last acknowledged a large write.
     answered: Option<Instant>,
     direct_until: Option<Instant>,
+    /// When a put last had to queue on its way to the replica, as the head of a chain.
+    congested: Option<Instant>,
 }
 
 impl ReplicaWrites {
@@ -96,6 +101,14 @@ impl ReplicaWrites {
     pub fn record(&self, is_late: bool) {
         let mut history = self.history.lock();
         history.late = if is_late { history.late.saturating_add(1) } else { 0 };
+    }
+
+    /// Like [`Self::record`], for a write that has reached the replica along a chain.
+    pub fn record_chained(&self, is_late: bool, now: Instant) {
+        self.record(is_late);
+        if self.is_lagging() {
+            self.write_directly_until(now + DIRECT_TIME_AFTER_LAG);
+        }
     }
 
     /// Returns whether the replica keeps being late.
@@ -115,7 +128,22 @@ impl ReplicaWrites {
 
     /// Records that a forwarded write has not reached the replica.
     pub fn record_missed_forward(&self, now: Instant) {
-        self.history.lock().direct_until = Some(now + DIRECT_TIME);
+        self.write_directly_until(now + DIRECT_TIME);
+    }
+
+    fn write_directly_until(&self, end: Instant) {
+        let mut history = self.history.lock();
+        history.direct_until = history.direct_until.max(Some(end));
+    }
+
+    /// Records that a put has queued on its way to the replica, as the head of a chain.
+    pub fn record_congestion(&self, now: Instant) {
+        self.history.lock().congested = Some(now);
+    }
+
+    /// Returns when that last happened.
+    pub fn last_congestion(&self) -> Option<Instant> {
+        self.history.lock().congested
     }
 
     /// Returns whether writes may reach the replica through another, and others through it.

@@ -316,7 +316,7 @@ impl ReplicaWrite {
         };
         let response = response.map(|acknowledgement| match acknowledgement {
             Acknowledgement::Direct => self.writes.record(self.is_late()),
-            Acknowledgement::Chained { is_late } => self.writes.record(is_late),
+            Acknowledgement::Chained { is_late } => self.writes.record_chained(is_late, self.clock.now()),
         });
         // The request may already have reached its quorum and returned.
         let _gone = request.send((self.index, self.replica, response)).await;
