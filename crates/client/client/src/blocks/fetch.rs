@@ -131,10 +131,15 @@ impl Client {
         };
         let direct =
             self.transfer_directly(PgId(request.pg), transfer, FETCH, |to| send(to, true)).await.transpose()?;
-        match direct.filter(|response| !response.blocks.is_empty()) {
-            Some(response) => Ok(response),
-            None => self.router().call_within(TimeoutClass::Transfer, FETCH, |to| send(to, false)).await,
+        if let Some(response) = direct.filter(|response| !response.blocks.is_empty()) {
+            return Ok(response);
         }
+        let started = self.shared.clock.now();
+        let response = self.router().call_within(TimeoutClass::Transfer, FETCH, |to| send(to, false)).await?;
+        if transfer != Transfer::SmallRead {
+            self.router().neighbours.record_current_read(self.shared.clock.now() - started);
+        }
+        Ok(response)
     }
 }
 

@@ -3,6 +3,9 @@
 //! A *survey* compares the TLS handshake of each node with that of the current node. It runs in the background, and only while
 //! there are transfers that could use its result. Until a node has passed one, the current node makes its transfers, so a
 //! node that is distant or behind a firewall delays no request.
+//!
+//! A handshake does not show the rate of a link. So a neighbour whose large reads keep taking much longer than the current node's is
+//! avoided too, since it would set the pace of every stream.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -24,6 +27,12 @@ const ROUNDS: usize = 3;
 const WAIT_MAX: Duration = Duration::from_millis(250);
 /// How long blocks take the detour through the current node after a direct transfer has failed.
 const DETOUR: Duration = Duration::from_secs(60);
+/// A neighbour's large read is slow if it takes this many times as long as those of the current node, plus [`SLOW_READ_MARGIN`].
+const SLOW_READ_FACTOR: u32 = 3;
+/// Tolerates a neighbour that reads from a hard disk what the current node has in its cache.
+const SLOW_READ_MARGIN: Duration = Duration::from_millis(250);
+/// A neighbour is avoided once its reads have together taken this much longer than they may. Quicker reads make up for slow ones.
+const READ_DELAY_MAX: Duration = Duration::from_secs(2);
 
 /// A near node.
 pub struct Neighbour {
@@ -46,6 +55,10 @@ struct State {
     near: BTreeMap<usize, Connection>,
     avoided_until: BTreeMap<usize, Instant>,
     next_survey: Option<Instant>,
+    /// The moving average of the times of the current node's large reads.
+    current_read_time: Option<Duration>,
+    /// See [`READ_DELAY_MAX`].
+    read_delays: BTreeMap<usize, Duration>,
 }
 
 impl Neighbours {
@@ -65,7 +78,26 @@ impl Neighbours {
     pub fn avoid(&self, endpoint: usize) {
         let mut state = self.state.lock();
         state.near.remove(&endpoint);
+        state.read_delays.remove(&endpoint);
         state.avoided_until.insert(endpoint, self.clock.now() + DETOUR);
+    }
+
+    /// Records how long the current node took for a large read.
+    pub fn record_current_read(&self, time: Duration) {
+        let mut state = self.state.lock();
+        state.current_read_time = Some(state.current_read_time.map_or(time, |average| (average * 7 + time) / 8));
+    }
+
+    /// Records how long a neighbour took for a large read, and avoids it if it keeps being slow.
+    pub fn record_read(&self, endpoint: usize, time: Duration) {
+        let mut state = self.state.lock();
+        let Some(usual) = state.current_read_time else { return };
+        let delay = state.read_delays.entry(endpoint).or_default();
+        *delay = (*delay + time).saturating_sub(usual * SLOW_READ_FACTOR + SLOW_READ_MARGIN);
+        if *delay > READ_DELAY_MAX {
+            drop(state);
+            self.avoid(endpoint);
+        }
     }
 
     /// Drops all connections, and makes a survey due.

@@ -102,8 +102,13 @@ impl Client {
             return None;
         }
         let member = self.choose_member(pg, transfer)?;
+        let endpoint = member.endpoint;
+        let started = self.shared.clock.now();
         // Boxed to keep the futures of all transfers small.
         let response = Box::pin(self.router().attempt_direct(member, send)).await?;
+        if matches!(transfer, Transfer::LargeRead { .. }) {
+            self.router().neighbours.record_read(endpoint, self.shared.clock.now() - started);
+        }
         Some(response.map_err(|failure| ClientError::Rejected { action, failure }))
     }
 

@@ -196,6 +196,39 @@ fn stalled_forwarder_delays_a_write_only_briefly() {
 }
 
 #[test]
+fn slow_link_of_one_replica_does_not_limit_a_write() {
+    const LENGTH: usize = 160 * MIB;
+    for (slow, fast) in [(1, 2), (2, 1)] {
+        World::run(239, |world| {
+            let network = Network::form(world, 3);
+            world.set_link_rate(Some(RATE));
+            world.set_link_rate_of(network.node(slow), RATE / 10);
+            let writer = network.start_write(&network.client, network.endpoints(), LENGTH);
+            world.wait(writer, LIMIT).unwrap();
+            let received = |node| tenths(network.sent(0, node) + network.sent(slow + fast - node, node), LENGTH);
+            assert!(received(fast) >= 10);
+            assert!(received(slow) <= 4, "the write has waited for {} tenths to reach node {slow}", received(slow));
+        });
+    }
+}
+
+#[test]
+fn reader_leaves_a_near_node_whose_link_is_slow() {
+    const LENGTH: usize = 48 * MIB;
+    World::run(240, |world| {
+        let network = Network::form(world, 3);
+        let lin = world.wait(network.start_write(&network.client, network.endpoints(), LENGTH), LIMIT).unwrap();
+        world.set_link_rate(Some(RATE));
+        let shares = network.read_tenths(lin, LENGTH);
+        assert!(shares.iter().all(|share| (2..=5).contains(share)), "{shares:?}");
+
+        world.set_link_rate_of(network.node(1), RATE / 10);
+        let shares = network.read_tenths(lin, LENGTH);
+        assert!(shares[1] == 0 && shares[2] >= 2, "{shares:?}");
+    });
+}
+
+#[test]
 fn reader_uses_all_near_nodes_in_turn() {
     const LENGTH: usize = 24 * MIB;
     World::run(235, |world| {
