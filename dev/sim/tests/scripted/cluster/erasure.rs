@@ -159,7 +159,7 @@ fn single_parity_waits_for_a_verified_backup_and_heals_from_it() {
         cli.ok("pool set default --erasure-after 1h");
         [2000, 160_000].into_iter().for_each(|offset| corrupt(&cluster, &saved[offset..offset + 32]));
         assert_ne!(cli.run("fs cat /tree/saved").code, Some(0));
-        cli.exits(0, "repo heal --kit DIR/kit").assert_stdout("/tree/saved: healed");
+        cli.exits(0, "repo heal --kit DIR/kit").assert_stdout("/tree/saved: healed").assert_stdout("may take a minute");
         assert_reads(&cli, "/tree/saved", &saved);
         cli.ok("fsck");
 

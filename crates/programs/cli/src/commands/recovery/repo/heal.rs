@@ -82,6 +82,10 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let scope = if arguments.quick { " among those known to be damaged; omit --quick to read all" } else { "" };
     let line = format!("healed {} ({}); {lost} still lost{scope}", text::plural(healed, "block"), text::bytes(bytes));
     output.result(line, &json!({ "blocks_healed": healed, "bytes_healed": bytes, "blocks_lost": lost }))?;
+    // A disk that is still being filled reports its new replicas only in the next pass of repair.
+    if healed > 0 {
+        output.line("the status and the list of damaged files may take a minute to show this")?;
+    }
     if lost == 0 {
         return output.line("this does not check every replica, shard and snapshot: `holdfast pool scrub` does");
     }
