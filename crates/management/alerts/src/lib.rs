@@ -147,14 +147,25 @@ fn of_jobs(view: &View, now: Timestamp) -> Result<Vec<v1::Alert>, ClusterError> 
         let is_partial = job.state() == v1::JobState::Partial && job.kind != JobName::RESTORE;
         let code = if is_partial { AlertCode::JobPartial } else { AlertCode::JobFailed };
         let problems = Vec::from_iter(job.problems.iter().map(Problem::from));
-        let summary = text!("Job {}: {}.", Span::job(&job.name), Problem::join(problems.clone(), "; ").text);
-        let alert = code.alert(&job.name, summary).since(job.end_time).reporting(&problems);
+        let alert = code.alert(&job.name, job_summary(job)).since(job.end_time).reporting(&problems);
         // The job's own problems advise its dismissal too, which cures nothing.
         let mut remedies = alert.typed_remedies();
         remedies.sort_by_key(|remedy| *remedy == Remedy::dismiss_job(&job.name));
         alert.with_remedies(remedies)
     };
     Ok(jobs.iter().filter(|job| !job.problems.is_empty()).map(alert).collect())
+}
+
+/// Of a restore's errors, gives the count and one example. The job lists more.
+fn job_summary(job: &v1::Job) -> Text {
+    let name = Span::job(&job.name);
+    let v1::RestoreJob { failed, failures, .. } = job.unpack().unwrap_or_default();
+    let Some(example) = failures.first().filter(|_| failed > 1) else {
+        return text!("Job {}: {}.", name, Problem::join(job.problems.iter().map(Problem::from), "; ").text);
+    };
+    let others = job.problems.iter().filter(|problem| !failures.contains(problem));
+    let shown = Problem::join(std::iter::once(example).chain(others).map(Problem::from), "; ");
+    text!("Job {} has {}. For example: {}.", name, Span::count(failed, "error"), shown.text)
 }
 
 fn of_tiering(view: &View) -> Result<Vec<v1::Alert>, ClusterError> {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use block::BlockError;
 use runtime::{FileError, LockError};
 use thiserror::Error;
-use types::{BlockId, Digest, ErrorKind, VolumeId};
+use types::{BlockId, Digest, ErrorKind, VolumeId, rounded_bytes};
 
 /// An error from a volume operation.
 #[derive(Debug, Error)]
@@ -54,7 +54,7 @@ pub enum BlockStoreError {
         given: Digest,
     },
     /// The volume is out of space.
-    #[error("volume {volume} is full: {needed} bytes needed, {free} free, {reserve} reserved")]
+    #[error("volume {volume} is full: {}", shortage(*needed, *free, *reserve))]
     NoSpace {
         volume: VolumeId,
         /// Free bytes.
@@ -187,5 +187,28 @@ impl BlockStoreError {
             Self::Unreadable { .. } | Self::Unwritable { .. } | Self::Unmounted { .. } => ErrorKind::Unavailable,
             Self::Closed { .. } | Self::IndexClosed { .. } | Self::IndexDamaged { .. } => ErrorKind::Unavailable,
         }
+    }
+}
+
+/// Says why a write does not fit.
+fn shortage(needed: u64, free: u64, reserve: u64) -> String {
+    let amounts = format!("the write needs {}, and {} is free", rounded_bytes(needed), rounded_bytes(free));
+    if free < needed {
+        return amounts;
+    }
+    format!("{amounts}, but {} must stay free as a reserve", rounded_bytes(reserve))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reserve_is_named_only_if_it_is_in_the_way() {
+        assert_eq!(
+            shortage(1 << 20, 400 << 20, 1 << 30),
+            "the write needs 1.00 MiB, and 400.00 MiB is free, but 1.00 GiB must stay free as a reserve"
+        );
+        assert_eq!(shortage(1 << 20, 0, 1 << 30), "the write needs 1.00 MiB, and 0 B is free");
     }
 }

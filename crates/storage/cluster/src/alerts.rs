@@ -219,7 +219,7 @@ fn catching_up(status: &v1::NodeStatus) -> Option<v1::Alert> {
         work.push(text!("is missing {}", Span::count(status.missing_replicas, "replica")));
     }
     if status.backfilling_groups > 0 {
-        work.push(text!("is copying data from other disks"));
+        work.push(text!("does not yet have all the data that belongs on its disks"));
     }
     if status.suspect_volumes.is_empty() && !status.unreconciled_volumes.is_empty() {
         work.push(text!("is checking its disks after a start, before they count as redundancy"));
@@ -430,6 +430,13 @@ mod tests {
         assert_eq!(alerts.len(), 4, "{alerts:?}");
         let of_several = [Remedy::connect_nodes(), Remedy::force_new_cluster(), Remedy::wait_for_repair()];
         assert!(!alerts.iter().flat_map(v1::Alert::typed_remedies).any(|it| of_several.contains(&it)), "{alerts:?}");
+    }
+
+    #[test]
+    fn backfill_does_not_claim_to_have_a_source() {
+        let node = v1::NodeStatus { backfilling_groups: 1, ..healthy().nodes.remove(0) };
+        let summary = catching_up(&node).unwrap().summary;
+        assert_eq!(summary, "Node a does not yet have all the data that belongs on its disks.");
     }
 
     fn healthy() -> v1::ClusterStatus {

@@ -71,6 +71,7 @@ fn repeated_recovery_fetches_what_is_missing_and_undoes_no_change() {
         let new = cluster.cli(1).in_dir(old.dir());
         new.exits(7, "cluster recover --kit DIR/kit");
         new.finds("status", "`holdfast cluster recover --kit FILE`");
+        new.finds("status", "errors. For example: ");
         new.fails("cluster recover --kit DIR/kit --no-adopt", "the same --at");
         assert_eq!(new.json("policy show p")["paused"], false);
         new.all_ok(&["fs rm /d/sub/intact", "fs rm /other", "fs mv /d/sub /d/moved"]);
