@@ -154,7 +154,7 @@ fn full_quota_is_named_and_can_be_raised() {
     viewer.expect("/", &["quota"]);
     let seen = viewer.request("/", &[]).text;
     assert!(!seen.contains("Raise the quota</a>") && !seen.contains("Finance"), "{seen}");
-    assert_eq!(post(&admin, "/quotas", prefilled.split_once('?').unwrap().1).status, 303);
+    assert_eq!(post(&admin, "/quotas", "kind=directory&target=/Finance&bytes=3MB").status, 303);
     admin.expect(&restore("/Finance/second").between("location: ", '\r'), &["Restored <bdi"]);
 
     admin.expect("/audit", &["snapshot.restore", "/Finance/second"]);

@@ -191,6 +191,7 @@ impl RepoError {
                 Remedy::check_other_cluster(),
                 Remedy::move_policies(),
                 Remedy::follow_primary(),
+                Remedy::overrule_standby(),
                 Remedy::take_back_site(),
             ],
             Self::Ahead { site } => vec![Remedy::start_newest_image(), Remedy::adopt_site(site)],
@@ -325,4 +326,16 @@ pub(crate) fn verify_hash(name: &str, bytes: &[u8], hash: [u8; 32]) -> Result<()
 /// Formats a time as a restore takes it, to the nanosecond.
 pub(crate) fn exact_time(time: Timestamp) -> String {
     format!("@{}.{:09}", time.seconds, time.nanoseconds)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn superseded_primary_is_promoted_before_it_takes_the_site_back() {
+        let (cluster, generation) = (types::ClusterId(uuid::Uuid::from_u128(8)), types::Generation(2));
+        let error = RepoError::Fenced { is_same_cluster: false, site: "s3://bucket".to_owned(), cluster, generation };
+        assert!(error.explain().remedies.ends_with(&[Remedy::overrule_standby(), Remedy::take_back_site()]));
+    }
 }

@@ -12,7 +12,7 @@ use namespace::View;
 use runtime::Seed;
 use serde::{Deserialize, Serialize};
 use types::problem::{Problem, Remedy, Span};
-use types::{Account, Attributes, ErrorKind, FileKind, Limits, Lin, Name, OperationError, QuotaState, text};
+use types::{Account, Attributes, ErrorKind, FileKind, Lin, Name, OperationError, QuotaState, Resource, text};
 use wire::{ErrorCode, Failure, v1};
 
 /// Paths that are listed; all are counted.
@@ -165,9 +165,9 @@ impl Growth {
         for (&account, growth) in &self.accounts {
             let quota = optional(live.quota(account))?.filter(|quota| quota.state == QuotaState::Enforced);
             let Some(quota) = quota else { continue };
-            for (unit, more, used, limit) in [
-                ("bytes", growth.bytes, quota.used_bytes, quota.limits.bytes),
-                ("inodes", growth.inodes, quota.used_inodes, quota.limits.inodes),
+            for (resource, more, used, limit) in [
+                (Resource::Bytes, growth.bytes, quota.used_bytes, quota.limits.bytes),
+                (Resource::Inodes, growth.inodes, quota.used_inodes, quota.limits.inodes),
             ] {
                 let needed = i128::from(used) + more;
                 let Some(limit) = limit.filter(|limit| more > 0 && needed > i128::from(*limit)) else { continue };
@@ -175,14 +175,14 @@ impl Growth {
                     Account::Directory(lin) => directory_subject(live, lin)?,
                     _ => Span::value(cluster::accounts::read_directory(live)?.account_name(account)),
                 };
-                let raise = raise_quota(account, &owner, quota.limits, u64::try_from(needed).unwrap_or(u64::MAX));
+                let raise = raise_quota(account, &owner, resource);
                 let message = text!(
                     "the {} would bring {} to {} {}, but its quota is {}, so nothing was changed: raise \
              it, or choose a smaller path",
                     Span::value(job),
                     owner,
                     Span::value(needed),
-                    unit,
+                    Span::value(resource),
                     limit
                 );
                 return Err(Failure::new(ErrorKind::OverQuota, ErrorCode::OverQuota, message).remedy(raise).into());
@@ -195,13 +195,10 @@ impl Growth {
 /// Returns the error of an exceeded directory quota with the path of that directory, or `None` for any other error. Performs
 /// blocking I/O.
 pub(crate) fn explain_quota(live: &View, error: &OperationError) -> Result<Option<Problem>, namespace::Failure> {
-    let &OperationError::OverQuota { account, used, needed, limit, .. } = error else { return Ok(None) };
+    let &OperationError::OverQuota { account, resource, .. } = error else { return Ok(None) };
     let Account::Directory(lin) = account else { return Ok(None) };
     let owner = directory_subject(live, lin)?;
-    // More files may follow, so the advice is to double the limit at least, as in the alert about a full quota.
-    let bytes = used.saturating_add(needed).max(limit.saturating_mul(2));
-    let raise = raise_quota(account, &owner, live.quota(account)?.limits, bytes);
-    let remedies = vec![Remedy::delete_quota_files(), raise];
+    let remedies = vec![Remedy::delete_quota_files(), raise_quota(account, &owner, resource)];
     Ok(error.explain_quota(owner.into()).map(|problem| Problem { remedies, ..problem }))
 }
 
@@ -210,13 +207,12 @@ fn directory_subject(live: &View, lin: Lin) -> Result<Span, namespace::Failure> 
     Ok(Span::path(String::from_utf8_lossy(&path).replace(char::is_control, "?")))
 }
 
-/// Returns the remedy that makes room for `bytes` in total. It has arguments only for a directory without a limit on inodes,
-/// because its command would remove that limit.
-fn raise_quota(account: Account, owner: &Span, limits: Limits, bytes: u64) -> Remedy {
-    if matches!(account, Account::Directory(_)) && limits.inodes.is_none() {
-        Remedy::raise_directory_quota(&owner.text, format!("{}MiB", bytes.div_ceil(1 << 20)))
-    } else {
-        Remedy::raise_quota()
+/// Returns the remedy for an exhausted limit. It names no amount, because a job keeps it after the quota has changed.
+fn raise_quota(account: Account, owner: &Span, resource: Resource) -> Remedy {
+    match (account, resource) {
+        (Account::Directory(_), Resource::Bytes) => Remedy::raise_quota_of(&owner.text),
+        (Account::Directory(_), Resource::Inodes) => Remedy::raise_inode_quota_of(&owner.text),
+        _ => Remedy::list_quotas(),
     }
 }
 

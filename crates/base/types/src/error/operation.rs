@@ -384,6 +384,8 @@ impl OperationError {
             Self::RecordExists { what, name } => {
                 text!("{} {} already exists", Span::value(what), what.subject(name)).into()
             }
+            // These concern the whole cluster, whichever resource the error names.
+            Self::InUse { by: by @ (UseKind::NotPrimary | UseKind::Recovery), .. } => by.explain(),
             Self::InUse { what, name, by, user } => {
                 let text =
                     text!("{} {} is in use: {}", Span::value(what), what.subject(name), Span::value(by.by(user)));
@@ -417,8 +419,9 @@ impl OperationError {
             amount(used),
             amount(needed)
         );
-        let raise = match account {
-            Account::Directory(_) => Remedy::raise_quota(),
+        let raise = match (account, resource) {
+            (Account::Directory(_), Resource::Bytes) => Remedy::raise_quota(),
+            (Account::Directory(_), Resource::Inodes) => Remedy::raise_inode_quota(),
             _ => Remedy::list_quotas(),
         };
         Some(text.remedy(Remedy::delete_quota_files()).remedy(raise))
@@ -483,5 +486,29 @@ impl RecordKind {
             Self::File => Span::path(name),
         };
         text!("\"{}\"", span)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn exceeded_quota_advises_the_limit_that_is_exhausted() {
+        let account = Account::Directory(Lin::ROOT);
+        let raise = |resource| {
+            let error = OperationError::OverQuota { account, resource, used: 1, needed: 1, limit: 1 };
+            error.explain().remedies[1].command().unwrap()
+        };
+        assert_eq!(raise(Resource::Bytes), "holdfast quota set PATH --bytes SIZE");
+        assert_eq!(raise(Resource::Inodes), "holdfast quota set PATH --inodes COUNT");
+    }
+
+    #[test]
+    fn read_only_cluster_gives_only_the_reason() {
+        for by in [UseKind::NotPrimary, UseKind::Recovery] {
+            let error = OperationError::InUse { what: RecordKind::File, name: "/".to_owned(), by, user: String::new() };
+            assert!(error.explain().to_string().starts_with("the cluster is read-only"), "{by}");
+        }
     }
 }

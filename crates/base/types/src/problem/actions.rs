@@ -333,8 +333,18 @@ actions! {
     AcceptEncryptedFiles = accept_encrypted_files(),
         "If the files are meant to look like that, accept them or their directories.",
         Means::Command("holdfast status --dismiss ransomware_suspected --accept PATH");
-    RaiseQuota = raise_quota(), "Raise the quota, or delete files that count towards it.",
+    RaiseQuota = raise_quota(),
+        "Raise the quota's limit on bytes. If it also limits files, repeat that limit, or it is removed.",
         Means::Command("holdfast quota set PATH --bytes SIZE");
+    RaiseInodeQuota = raise_inode_quota(),
+        "Raise the quota's limit on files. If it also limits bytes, repeat that limit, or it is removed.",
+        Means::Command("holdfast quota set PATH --inodes COUNT");
+    RaiseQuotaOf = raise_quota_of(path: Path),
+        "Raise the limit on bytes of {path}. If its quota also limits files, repeat that limit, or it is removed.",
+        Means::Command("holdfast quota set {path} --bytes SIZE");
+    RaiseInodeQuotaOf = raise_inode_quota_of(path: Path),
+        "Raise the limit on files of {path}. If its quota also limits bytes, repeat that limit, or it is removed.",
+        Means::Command("holdfast quota set {path} --inodes COUNT");
     MoveDirectoryAway = move_directory_away(), "Move that directory away, and restore again.",
         Means::Command("holdfast fs mv PATH NEW");
     RemoveDirectory = remove_directory(), "If nothing in that directory is needed, remove it, and restore again.",
@@ -372,6 +382,8 @@ actions! {
     AllowHttp = allow_http(), "If the network to the store is trusted, allow unencrypted HTTP.",
         Means::Option { subcommand: "site add", option: "--allow-http" };
     RunBackup = run_backup(policy: Policy), "Start a backup of the policy {policy}.",
+        Means::Command("holdfast backup run {policy}");
+    RetryBackup = retry_backup(policy: Policy), "Once the cause is removed, start a backup of the policy {policy}.",
         Means::Command("holdfast backup run {policy}");
     ProtectFiles = protect_files(), "Set up backups of all files.",
         Means::Command("holdfast protect / URL --kit FILE"), guide: "first-day.md";
@@ -437,6 +449,10 @@ actions! {
     AdoptOwnSite = adopt_own_site(site: Site),
         "Adopt the site {site} with its recovery kit, to resume the backups there.",
         Means::Command("holdfast site adopt {site} --kit FILE");
+    OverruleStandby = overrule_standby(),
+        "If the other cluster is a promoted standby, but this one is the one to keep, make this one writable again \
+         before you take the site back.",
+        Means::Command("holdfast cluster promote --force"), destructive: true, guide: "standby.md";
     TakeBackSite = take_back_site(),
         "If this cluster is the one to keep, take the site back with its recovery kit. That keeps the newer \
          backups, but no other cluster can then write there.",

@@ -67,9 +67,10 @@ impl Remedy {
         Self::sort(all);
     }
 
-    /// Moves the destructive remedies behind the others. Only the dismissal of an alert follows them, since it is the last step.
+    /// Moves the destructive remedies behind the others. Only the steps that must wait for a repair follow them.
     pub fn sort(remedies: &mut [Self]) {
-        remedies.sort_by_key(|remedy| (remedy.known_action() == Some(Action::DismissAlert), remedy.is_destructive()));
+        let is_last = |remedy: &Self| matches!(remedy.known_action(), Some(Action::DismissAlert | Action::RetryBackup));
+        remedies.sort_by_key(|remedy| (is_last(remedy), remedy.is_destructive()));
     }
 
     /// Returns what is advised before a destructive remedy wherever that occurs. The alternatives of the other destructive

@@ -144,7 +144,7 @@ alert_codes! {
         |_| [add_disk(), free_space()];
     BackupFailing = "backup_failing", Error, Policy,
         "Recent changes are not backed up as the policy requires.",
-        |policy| [run_backup(policy)];
+        |policy| [retry_backup(policy)];
     BackupOverdue = "backup_overdue", Error, Policy,
         "Recent changes are not backed up.",
         |policy| [run_backup(policy), list_jobs()];

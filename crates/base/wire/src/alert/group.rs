@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use types::problem::{Remedy, Text};
+use types::problem::{Action, Remedy, Text};
 
 use crate::v1::{self, Severity};
 
@@ -82,6 +82,12 @@ impl<'a> AlertGroup<'a> {
         if !self.cause.typed_remedies().contains(&wait) {
             remedies.retain(|remedy| *remedy != wait);
         }
+        // Two remedies may word the same command differently.
+        let mut commands = BTreeSet::new();
+        remedies.retain(|remedy| {
+            let is_backup = matches!(remedy.known_action(), Some(Action::RunBackup | Action::RetryBackup));
+            !is_backup || commands.insert(remedy.command())
+        });
         Remedy::sort(&mut remedies);
         remedies
     }

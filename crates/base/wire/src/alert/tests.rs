@@ -45,3 +45,11 @@ fn group_offers_each_remedy_once_and_the_destructive_ones_last() {
         [Remedy::start_node("nas1"), Remedy::list_unreadable_files(), Remedy::remove_node_accepting_loss("nas1")]
     );
 }
+
+#[test]
+fn failed_backup_is_repeated_after_the_remedies_of_its_cause() {
+    let own = [Remedy::start_newest_image(), Remedy::adopt_site("cloud")];
+    let cause = Problem::from("the site is ahead").with_remedies(own.clone());
+    let alert = AlertCode::BackupFailing.alert("p", "It has failed.").reporting(&[cause]);
+    assert_eq!(alert.typed_remedies(), [&own[..], &[Remedy::retry_backup("p")]].concat());
+}

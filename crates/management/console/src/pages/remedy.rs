@@ -91,7 +91,9 @@ const WAYS: &[(&[Action], Way)] = &[
     (&[A::RaiseGroupInodes],
         open("Raise the quota", "Quotas/Set", "/quotas?kind=group&target={group}&inodes={inodes}#set")),
     (&[A::DeleteQuotaFiles], open("Show what uses space", "Namespace/DiskUsage", "/space")),
-    (&[A::RaiseQuota], open("Change a quota", "Quotas/Set", "/quotas")),
+    (&[A::RaiseQuotaOf, A::RaiseInodeQuotaOf],
+        open("Raise the quota", "Quotas/Set", "/quotas?kind=directory&target={path}#set")),
+    (&[A::RaiseQuota, A::RaiseInodeQuota], open("Change a quota", "Quotas/Set", "/quotas")),
     (&[A::ListQuotas], open("Show the quotas", "Quotas/List", "/quotas")),
     (&[A::ListSnapshots], open("Show the snapshots", "Snapshots/List", "/snapshots")),
     (&[A::DeleteSnapshot], open("Show the snapshots", "Snapshots/Delete", "/snapshots")),
@@ -113,7 +115,7 @@ const WAYS: &[(&[Action], Way)] = &[
     (&[A::AcceptEncryptedFiles], open("Show the incident", "Alerts/Dismiss", incident::PATH)),
     (&[A::DismissAlert], call("Dismiss the alert", "Alerts/Dismiss")),
 
-    (&[A::RunBackup], call("Back up now", "Backups/Run")),
+    (&[A::RunBackup, A::RetryBackup], call("Back up now", "Backups/Run")),
     (&[A::ProtectFiles], open("Set up backups", "Policies/Protect", "/guide/backup")),
     (&[A::ExtendPolicy, A::ListPolicies], open("Show the policies", "Policies/List", "/policies")),
     (&[A::ResumePolicy], call("Resume the policy", "Policies/Update")),
@@ -300,7 +302,7 @@ async fn perform(page: &Page, remedy: &Remedy) -> Result<Option<String>> {
             let site = id(page, argument(remedy, "site")?).await?;
             client.prune(v1::PruneRequest { site, dry_run: false, grace }).await?
         }
-        Some(Action::RunBackup) => {
+        Some(Action::RunBackup | Action::RetryBackup) => {
             let policy = client.policy(&value::<String>(remedy, "policy")?).await?;
             return Ok(Some(client.run_backup(policy.id, Shrinkage::Reject, false).await?.id.to_string()));
         }

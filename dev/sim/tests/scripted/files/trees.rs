@@ -297,7 +297,7 @@ fn rollback_over_a_quota_changes_nothing() {
         cli.exits(12, "snapshot rollback monday /tree --dry-run");
         cli.ok("status");
         let refusal = cli.exits(12, "snapshot rollback monday /tree");
-        assert!(refusal.stderr.contains("`holdfast quota set /tree --bytes 1MiB`"), "{}", refusal.stderr);
+        assert!(refusal.stderr.contains("`holdfast quota set /tree --bytes SIZE`"), "{}", refusal.stderr);
         refusal.assert_stderr("/tree to 100000 bytes, but its quota is 99999");
         cli.exits(12, "snapshot rollback monday /tree/a").assert_stderr("/tree to 160000 bytes");
 

@@ -147,7 +147,7 @@ fn restore_paths(admin: &Cli) {
     admin.ok("fs mkdir /small");
     admin.ok("quota set /small --bytes 1KiB");
     let refusal = admin.fails(&format!("{file} /small/file"), "quota exceeded for /small:");
-    assert!(refusal.stderr.contains("`holdfast quota set /small --bytes "), "{}", refusal.stderr);
+    assert!(refusal.stderr.contains("`holdfast quota set /small --bytes SIZE`"), "{}", refusal.stderr);
 
     contents(&admin.dir().join("bucket/objects")).keys().for_each(|object| fs::write(object, "lost").unwrap());
     let code =

@@ -62,7 +62,7 @@ pub fn failing_policy_gets_its_kit_and_its_directory() {
     admin.try_ok("backup run p").unwrap_err();
     let alert = admin.sees(AlertCode::BackupFailing);
     admin.ok("fs mv /payroll-moved /payroll");
-    alert.run(Action::RunBackup);
+    alert.run(Action::RetryBackup);
     alert.assert_cured(|| admin.can_restore("second"));
 }
 
