@@ -305,7 +305,8 @@ impl Admission {
         let Some(subject) = &self.subject else { return Ok(()) };
         if let Some(uid) = self.retired_uid {
             let message = format!("UID {uid} is blocked, because its account is deleted or disabled in the domain");
-            return Err(blocked(message.into()));
+            let message = format!("{message}: enable it there if the user should have access");
+            return Err(blocked(Problem::opaque(message).remedy(Remedy::refresh_domain())));
         }
         // Both UIDs are checked, because Samba sometimes acts as root on behalf of a user.
         let uids = [self.attribution.actor.origin.uid, Some(subject.credentials.uid)];
@@ -362,7 +363,8 @@ impl Admission {
 /// Returns the record of the user that holds a certificate, unless the certificate is revoked.
 pub fn current_user(view: &View, name: &str, generation: u64) -> Result<User> {
     let user = view.cached_record::<User>(name)?.map(|user| user.value);
-    let revoked = || denied(format!("the certificate of user {name:?} has been revoked"));
+    let revoked =
+        || denied(format!("the certificate of user {name:?} has been revoked: ask an administrator for a new one"));
     user.filter(|user| user.generation == generation && !user.revoked).ok_or_else(revoked)
 }
 

@@ -11,6 +11,7 @@ use cluster::{ClusterError, ReplicatedState};
 use gateway::Gateway;
 use runtime::{Clock, Tasks};
 use tokio::sync::OnceCell;
+use types::problem::Remedy;
 use types::{Auditor, ErrorKind};
 use wire::{ErrorCode, Failure};
 
@@ -95,7 +96,8 @@ impl FileContext {
             self.clock.sleep(FORMING_POLL).await;
         };
         let message = format!("the cluster is forming: {nodes} of {expected} expected nodes have joined");
-        let failure = Failure::new(ErrorKind::Conflict, ErrorCode::ClusterForming, message);
+        let remedy = if nodes < expected.into() { Remedy::join_node() } else { Remedy::show_nodes() };
+        let failure = Failure::new(ErrorKind::Conflict, ErrorCode::ClusterForming, message).remedy(remedy);
         Err(failure.with("joined", nodes).with("bootstrap_expect", expected).into())
     }
 }

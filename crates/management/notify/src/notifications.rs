@@ -274,6 +274,6 @@ fn invalid_at(field: &'static str, reason: impl ToString) -> Failure {
 
 /// Not `Unavailable`, which a client would retry.
 fn undelivered(server: &str, reason: &str) -> Failure {
-    let advice = "check the address and login, and that the nodes can reach it";
+    let advice = "check the scheme, host, port and login, and that the nodes can reach it and trust its certificate";
     invalid_at("url", format!("cannot deliver to {server}: {reason}; {advice}"))
 }

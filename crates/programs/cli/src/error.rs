@@ -11,7 +11,7 @@ use site::SiteError;
 use thiserror::Error;
 use types::problem::{Problem, Remedy, Span};
 use types::{Epoch, ErrorKind, plural, text};
-use wire::ErrorCode;
+use wire::{ErrorCode, Failure};
 
 use crate::exit::{Exit, Signal};
 
@@ -68,7 +68,7 @@ pub enum CliError {
     #[error("{}: {source}", file.display())]
     Kit { file: PathBuf, source: KitError },
     /// A check found damage, which has already been printed.
-    #[error("check found {}", plural(*findings, "error"))]
+    #[error("check found {}; see above", plural(*findings, "error"))]
     DamageFound { findings: u64 },
     /// I/O on one of the user's files.
     #[error("cannot {action} {}: {source}", path.display())]
@@ -231,7 +231,21 @@ impl CliError {
             }
             _ => Problem::opaque(self.to_string()),
         };
-        Problem { code: self.code().to_string(), ..problem }
+        let remedies = if problem.remedies.is_empty() { self.usual_remedies() } else { problem.remedies };
+        Problem { code: self.code().to_string(), text: problem.text, remedies }
+    }
+
+    /// Returns what helps with this kind of error, for one whose source has given no advice.
+    fn usual_remedies(&self) -> Vec<Remedy> {
+        match self {
+            Self::At { source, .. } => match source.as_ref() {
+                Self::Client(ClientError::Rejected { failure, .. }) => remedies_for_file(failure),
+                _ => Vec::new(),
+            },
+            Self::Client(ClientError::Rejected { failure, .. }) => remedies_for_request(failure),
+            Self::NotFound { what, .. } => listing(what).into_iter().collect(),
+            _ => Vec::new(),
+        }
     }
 
     /// Returns the error as a warning, which keeps its remedies and says what follows from it.
@@ -315,6 +329,48 @@ impl From<PathError> for CliError {
     }
 }
 
+/// Returns the usual remedies for a failed request about a file.
+fn remedies_for_file(failure: &Failure) -> Vec<Remedy> {
+    let is_tiered = failure.code == ErrorCode::Site;
+    let is_of_block = failure.fields.contains_key("block");
+    match failure.kind {
+        ErrorKind::Corrupt if is_tiered => vec![Remedy::verify_tiering_site(), Remedy::recall_from_other_site()],
+        ErrorKind::Unavailable if is_tiered => vec![Remedy::test_tiering_site()],
+        ErrorKind::Corrupt if is_of_block => vec![Remedy::list_damaged_files(), Remedy::heal_lost_data()],
+        ErrorKind::Unavailable if is_of_block => vec![Remedy::show_nodes(), Remedy::list_unreadable_files()],
+        _ => remedies_for_request(failure),
+    }
+}
+
+/// Returns the usual remedies for any failed request.
+fn remedies_for_request(failure: &Failure) -> Vec<Remedy> {
+    let remedy = match failure.code {
+        ErrorCode::NoRecord => failure.fields.get("what").map(String::as_str).and_then(listing),
+        ErrorCode::NoQuota => Some(Remedy::show_quotas()),
+        ErrorCode::AccessDenied => Some(Remedy::check_access()),
+        ErrorCode::Transport if failure.is_transient() => Some(Remedy::check_connection()),
+        _ => None,
+    };
+    remedy.into_iter().collect()
+}
+
+/// Returns the remedy that lists the resources of a kind, as [`CliError::NotFound`] or the cluster names it.
+fn listing(what: &str) -> Option<Remedy> {
+    Some(match what {
+        "address" => Remedy::list_addresses(),
+        "backed-up path" => Remedy::list_backup_files(),
+        "disk" => Remedy::list_disks(),
+        "group" => Remedy::list_groups(),
+        "node" => Remedy::list_nodes(),
+        "placement rule" => Remedy::list_placement_rules(),
+        "policy" => Remedy::show_policies(),
+        "pool" => Remedy::list_pools(),
+        "site" => Remedy::show_sites(),
+        "snapshot" => Remedy::list_snapshots(),
+        _ => return None,
+    })
+}
+
 /// Gives a wrong key its own exit code, so that scripts can distinguish it from denied access.
 fn exit_of_repository(error: &RepoError) -> Exit {
     match error {
@@ -349,6 +405,15 @@ mod tests {
     use types::Lin;
 
     use super::*;
+
+    #[test]
+    fn unknown_name_advises_the_listing() {
+        let local = CliError::NotFound { what: "pool", name: "a".to_owned() };
+        let failure = types::OperationError::NoRecord { what: types::RecordKind::Pool, name: "a".to_owned() }.into();
+        for error in [local, CliError::Client(ClientError::Rejected { action: "scrub", failure })] {
+            assert_eq!(error.explain().remedies, [Remedy::list_pools()]);
+        }
+    }
 
     #[test]
     fn cluster_errors_are_prefixed_with_the_path_once() {

@@ -146,7 +146,11 @@ fn of_policies(view: &View) -> Result<Vec<v1::Alert>, StateError> {
         }
     }
     for (policy, time) in view.falling_minimums()? {
-        let summary = text!("The minimum retention of policy {} falls at {}.", Span::policy(&policy), Span::time(time));
+        let summary = text!(
+            "The minimum retention of policy {} will be shortened at {}.",
+            Span::policy(&policy),
+            Span::time(time)
+        );
         alerts.push(AlertCode::ProtectionLowered.alert(&format!("policy {policy}"), summary));
     }
     Ok(alerts)

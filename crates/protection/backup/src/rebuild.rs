@@ -246,10 +246,13 @@ impl Copying<'_> {
                     return Ok(());
                 }
                 Err(MaintenanceError::Repository(error)) if error.is_damage() || error.archived_object().is_some() => {
-                    problems.push(error.explain().context(text!(
-                        "cannot copy backup {} of site {}",
+                    let state = if error.is_damage() { "damaged" } else { "archived" };
+                    let verify = error.is_damage().then(|| Remedy::verify_site(&site));
+                    problems.push(error.explain().with_remedies(verify).context(text!(
+                        "cannot copy backup {} of site {}, because it is {} there",
                         Span::value(source.info().epoch),
-                        Span::site(site)
+                        Span::site(site),
+                        state
                     )));
                 }
                 Err(error) => return Err(error),

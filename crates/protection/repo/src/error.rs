@@ -38,7 +38,7 @@ pub enum RepoError {
     #[error("{name} was written by a newer release: upgrade Holdfast")]
     Newer { name: String },
     /// An object belongs to another repository.
-    #[error("{name} belongs to repository {found}, not to {expected}")]
+    #[error("{name} belongs to repository {found}, not to {expected}: check that the kit is that of this site")]
     Foreign {
         /// The object.
         name: String,
@@ -84,7 +84,8 @@ pub enum RepoError {
     },
     /// Another cluster has adopted the repository (docs/protocols/protection-repository.md#repository-owner).
     #[error(
-        "this cluster is fenced: {} has adopted the repository at {site} (generation {generation})",
+        "this cluster is fenced: {} has adopted the repository at {site} (generation {generation}), so this cluster \
+         may no longer write to it",
         if *is_same_cluster { "a later copy of it".to_owned() } else { format!("cluster {cluster}") }
     )]
     Fenced {
@@ -104,10 +105,7 @@ pub enum RepoError {
         site: String,
     },
     /// The repository continues at another place (docs/protocols/protection-repository.md#moves).
-    #[error(
-        "the repository at {site} has moved to {to}, and this copy is out of date; if that \
-             place and the cluster are both lost, delete moved/ here"
-    )]
+    #[error("the repository at {site} has moved to {to}, and this copy is out of date")]
     Moved {
         /// The site URL.
         site: String,
@@ -201,6 +199,7 @@ impl RepoError {
                     Remedy::read_old_location(),
                     Remedy::recover_outdated_copy(),
                     Remedy::return_to_outdated_copy(),
+                    Remedy::remove_move_pointer(),
                 ]
             }
             Self::NotAdopted { .. } => vec![Remedy::move_policies()],

@@ -8,7 +8,7 @@ use control::job::shared;
 use control::secrets::SharedSecret;
 use control::{By, optional};
 use namespace::View;
-use repo::{Interval, Omission, PrivateKey, Repository, Secret};
+use repo::{Interval, Omission, PrivateKey, RepoError, Repository, Secret};
 use roles::{Event, Refusal, Role};
 use site::Credentials;
 use types::problem::{Problem, Remedy, Span};
@@ -27,6 +27,17 @@ use crate::{ImportContext, ImportError, Result, parents, prepare, repeat};
 const RUNNING_MAX: usize = 4;
 /// Each may have to be searched for every lost block.
 const FALLBACKS_MAX: usize = 16;
+
+/// Converts the error of the check for a move. A recovery that has asked for the outdated copy must also not adopt it.
+fn refuse_outdated_copy(error: RepoError, would_adopt: bool) -> ImportError {
+    if !would_adopt || !matches!(error, RepoError::Moved { .. }) {
+        return error.into();
+    }
+    let mut failure = ImportError::from(error).into_failure();
+    failure.remedies.retain(|remedy| *remedy != Remedy::read_old_location());
+    failure.remedies.sort_by_key(|remedy| *remedy != Remedy::recover_outdated_copy());
+    ImportError::Start(failure.context("a recovery may not adopt an outdated copy"))
+}
 
 impl ImportContext {
     /// Starts a job, or finds an equal one that is running. Returns its name.
@@ -52,7 +63,8 @@ impl ImportContext {
         let is_rehearsal = matches!(request.scope, Some(Requested::Cluster(v1::RecoverCluster { adopt: false, .. })));
         let only_reads = is_rehearsal || matches!(request.scope, Some(Requested::Path(_)));
         if !(only_reads && request.old_location) {
-            repository.check_not_moved().await?;
+            let would_adopt = is_recovery && request.old_location;
+            repository.check_not_moved().await.map_err(|error| refuse_outdated_copy(error, would_adopt))?;
         }
         let mut job = match request.scope.ok_or(InvalidMessage::Missing { field: "scope" })? {
             Requested::Cluster(v1::RecoverCluster { adopt, instant, at, has_kit, new_authority, deleted }) => {
@@ -187,7 +199,8 @@ impl ImportContext {
                 found.ok_or_else(|| not_found(format!("the journal of backup {backup} has no such interval")))?;
             (source.interval, source.time) = (Some(found), Some(found.time));
         } else if repository.at(info.set, info.epoch)?.lookup(components(&path)).await?.is_none() {
-            return Err(not_found(format!("{} is not in backup {backup}", String::from_utf8_lossy(&path))));
+            let problem = Problem::opaque(format!("{} is not in backup {backup}", String::from_utf8_lossy(&path)));
+            return Err(ImportError::rejected(ErrorKind::NotFound, problem.remedy(Remedy::list_backup_files())));
         }
         let names = destination_names(&destination)?;
         let stage = match (overwrite, dry_run) {

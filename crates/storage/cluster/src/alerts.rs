@@ -1,7 +1,8 @@
 //! Derives alerts from what the nodes report about themselves. Those about replicas are in [`crate::health`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use control::secrets::SharedSecret;
 use types::problem::{Remedy, Span, Text};
 use types::{Divergence, NodeId, Timestamp, text};
 use wire::{AlertCode, v1};
@@ -185,7 +186,9 @@ fn contents(status: &v1::NodeStatus, is_alone: bool) -> Vec<v1::Alert> {
         let secrets = Span::value(status.missing_secrets.join(", "));
         let summary = text!("Node {} is missing secrets: {}.", Span::node(node), secrets);
         let remedies = (!is_alone).then(Remedy::connect_nodes).into_iter().chain([Remedy::restore_keystore(node)]);
-        alerts.push(AlertCode::SecretsMissing.alert(node, summary).with_remedies(remedies));
+        let risks: BTreeSet<_> = status.missing_secrets.iter().map(String::as_str).map(risk_without_secret).collect();
+        let alert = AlertCode::SecretsMissing.alert(node, summary).with_risk(Text::join(risks, " "));
+        alerts.push(alert.with_remedies(remedies));
     }
     if status.damaged_blocks > 0 {
         let disks = disk_list(status.volumes.iter().filter(|volume| !volume.corrupt_blocks.is_empty()));
@@ -209,6 +212,29 @@ fn contents(status: &v1::NodeStatus, is_alone: bool) -> Vec<v1::Alert> {
     alerts
 }
 
+/// Says what a secret is, and what a node cannot do without it.
+fn risk_without_secret(name: &str) -> &'static str {
+    match name.parse::<SharedSecret>().ok() {
+        Some(SharedSecret::Authority | SharedSecret::NextAuthority) => {
+            "Without the key of the certificate authority, the node cannot issue or renew certificates."
+        }
+        Some(SharedSecret::Repository(_) | SharedSecret::Credentials(_)) => {
+            "Without the keys or credentials of a site, the node cannot back up to it."
+        }
+        Some(SharedSecret::ReadKey(_) | SharedSecret::TieringKey(_)) => {
+            "Without the read key of a site, the node cannot read files whose data is only there."
+        }
+        Some(SharedSecret::Grant(_)) => "Without the key of a restore job, the node cannot work on it.",
+        Some(SharedSecret::Notification(_)) => "Without the URL and login of a notification, the node cannot send it.",
+        Some(SharedSecret::Smb(_)) => "Without an SMB password, the node cannot accept the logins that need it.",
+        Some(SharedSecret::Login(_)) => "Without a console password, the node cannot sign that user in.",
+        Some(SharedSecret::Server(_)) => {
+            "Without the certificate of a former cluster, the node cannot serve its clients."
+        }
+        None => "The node cannot do the work that needs them.",
+    }
+}
+
 fn disk_list<'a>(volumes: impl Iterator<Item = &'a v1::VolumeStatus>) -> Text {
     Text::join(volumes.map(|volume| Span::disk(&volume.dir)), ", ")
 }
@@ -227,7 +253,8 @@ fn catching_up(status: &v1::NodeStatus) -> Option<v1::Alert> {
     if work.is_empty() {
         return None;
     }
-    let summary = text!("Node {} {}.", Span::node(name(status)), Text::join(work, " and "));
+    let obstacle = if status.reachable { "" } else { ", and cannot catch up while it is unreachable" };
+    let summary = text!("Node {} {}{}.", Span::node(name(status)), Text::join(work, " and "), obstacle);
     Some(AlertCode::NodeCatchingUp.alert(name(status), summary).since(status.missing_since))
 }
 
@@ -275,9 +302,11 @@ fn failed_disk(status: &v1::NodeStatus, failed: &v1::FailedVolume) -> v1::Alert 
     } else {
         (AlertCode::DiskFailed, "has failed, or is not mounted", Remedy::remount_disk(node, dir))
     };
-    let reason = Span::detail(reason.replace(volume.as_str(), dir));
+    let reason = Span::detail(reason.replace(&format!("{volume} at {dir}"), dir).replace(volume.as_str(), dir));
     let summary = text!("{} {}. The node reports: {}.", disk_name(status, dir), problem, reason);
-    code.alert(&subject, summary).with_remedies([remedy, Remedy::replace_disk(node, dir)])
+    let wait = transient.then(|| Remedy::wait_for_disk(dir));
+    let remedies = std::iter::once(remedy).chain(wait).chain([Remedy::replace_disk(node, dir)]);
+    code.alert(&subject, summary).with_remedies(remedies)
 }
 
 fn disk_space(status: &v1::NodeStatus) -> Vec<v1::Alert> {

@@ -49,7 +49,11 @@ pub enum ClusterError {
     #[error(transparent)]
     Rpc(#[from] Failure),
     /// The data directory's free space is below the reserve.
-    #[error("the disk of {} is below its reserve of {reserve} free bytes: remove files or add space", path.display())]
+    #[error(
+        "the disk of the node's data directory {} is below its reserve of {} of free space: free some space on that \
+         disk, or enlarge it",
+        path.display(), types::rounded_bytes(*reserve)
+    )]
     DataDirFull {
         /// The data directory.
         path: PathBuf,

@@ -246,15 +246,17 @@ numbered! {
     /// The pool is the default, or holds blocks.
     Data = 8, "data", "it is the default pool or still holds data";
     /// The snapshot is locked.
-    Locked = 9, "locked", "it is locked, and a lock can only be extended";
+    Locked = 9, "locked", "it is locked, and a lock can only be extended: wait until it ends";
     /// The cluster is a standby, or has been demoted.
-    NotPrimary = 10, "not_primary", "the cluster is read-only, because it is not the primary";
+    NotPrimary = 10, "not_primary",
+        "the cluster is read-only, because it is not the primary: make changes on the primary cluster";
     /// A standby is between two recovery points.
     Following = 11, "following", "the standby is applying changes; retry shortly";
     /// The clients of a standby read the snapshot.
     Served = 12, "served", "the clients of this standby read it";
     /// A standby is under test, and could not undo the change.
-    Test = 13, "test", "the end of the standby's test could not undo that: end the test first";
+    Test = 13, "test",
+        "this standby is under test, and refuses changes that it could not undo when the test ends: end the test first";
 }
 
 impl UseKind {

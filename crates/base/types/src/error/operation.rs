@@ -12,7 +12,7 @@ use crate::problem::{Problem, Remedy, Span, Text};
 use crate::{
     Account, BlockId, CloneFault, CommitPart, ConditionFault, ExtentFault, Fence, FileKind, HeldLock, JobId, JobStep,
     LeaseConflict, Lin, NameError, NodeId, PgId, PgVersion, PhaseFault, Quantity, RecordKind, Resource, SessionId,
-    UseKind, text,
+    Timestamp, UseKind, text,
 };
 
 /// The reason why the state machine rejected an operation.
@@ -385,7 +385,10 @@ impl OperationError {
                 text!("{} {} already exists", Span::value(what), what.subject(name)).into()
             }
             // These concern the whole cluster, whichever resource the error names.
-            Self::InUse { by: by @ (UseKind::NotPrimary | UseKind::Recovery), .. } => by.explain(),
+            Self::InUse {
+                by: by @ (UseKind::NotPrimary | UseKind::Recovery | UseKind::Following | UseKind::Test),
+                ..
+            } => by.explain(),
             Self::InUse { what, name, by, user } => {
                 let text =
                     text!("{} {} is in use: {}", Span::value(what), what.subject(name), Span::value(by.by(user)));
@@ -400,7 +403,11 @@ impl OperationError {
                 self.explain_quota(owner).unwrap_or_else(whole)
             }
             Self::NoRecoveryKit { site } => whole().remedy(Remedy::save_kit(site)),
-            Self::TimeNotAccepted { .. } => whole().with_remedies([Remedy::show_nodes(), Remedy::synchronize_clocks()]),
+            Self::TimeNotAccepted { seconds } => {
+                let clock = Span::time(Timestamp { seconds: *seconds, nanoseconds: 0 });
+                text!("the leader's clock ({}) is far from the given time: correct it, or give the current time", clock)
+                    .remedy(Remedy::synchronize_clocks())
+            }
             Self::Leased(_) => whole().remedy(Remedy::list_leases()),
             Self::OutOfRange { what: Quantity::Lin, .. } => whole().remedy(Remedy::check_repository()),
             _ => self.about_file().map_or_else(whole, Problem::opaque),
@@ -459,6 +466,7 @@ impl OperationError {
             Self::DirectoryLink { .. } => "cannot create a hard link to a directory",
             Self::Unlinked { .. } => "it has been removed and cannot gain links or entries",
             Self::AccessDenied { .. } => "permission denied",
+            Self::NoQuota { account: Account::Directory(_) } => "the directory has no quota",
             Self::NotPermitted { .. } => "operation not permitted",
             Self::CrossesQuota { .. } => {
                 "cannot move it across a directory quota boundary: copy it and remove the original"
@@ -502,6 +510,14 @@ mod tests {
         };
         assert_eq!(raise(Resource::Bytes), "holdfast quota set PATH --bytes SIZE");
         assert_eq!(raise(Resource::Inodes), "holdfast quota set PATH --inodes COUNT");
+    }
+
+    #[test]
+    fn state_of_a_standby_is_not_blamed_on_the_resource() {
+        for by in [UseKind::Following, UseKind::Test] {
+            let error = OperationError::InUse { what: RecordKind::File, name: "/".to_owned(), by, user: String::new() };
+            assert_eq!(error.explain(), by.explain());
+        }
     }
 
     #[test]

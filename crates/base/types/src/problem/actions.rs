@@ -173,6 +173,10 @@ actions! {
         Means::Command("holdfastd --repair"), destructive: true, guide: "runbooks.md#damaged-metadata";
     FinishFencing = finish_fencing(), "Heal or delete the files with lost blocks. The fenced node is then removed.",
         Means::Command("holdfast fs damaged"), guide: "runbooks.md#lost-quorum";
+    ListNodes = list_nodes(), "List the nodes.", Means::Command("holdfast node list");
+    CheckConnection = check_connection(),
+        "Check that the nodes run and can be reached, and that your certificate is still valid. Then try again.",
+        Means::Manual;
 
     // Disks and pools
     RemountDisk = remount_disk(node: Node, disk: Disk),
@@ -181,6 +185,8 @@ actions! {
     CheckDisk = check_disk(node: Node, disk: Disk),
         "Check the disk {disk} of {node}: its cable, its SMART data and the kernel log.",
         Means::Manual;
+    WaitForDisk = wait_for_disk(disk: Disk),
+        "If {disk} is only slow or still opening, wait: it returns to service by itself.", Means::Manual;
     CheckDisks = check_disks(node: Node),
         "Check the SMART data and the kernel log of {node}, and replace a disk that keeps failing.",
         Means::Manual;
@@ -229,6 +235,7 @@ actions! {
     LabelNode = label_node(), "Give the labels to the node that has taken its place.",
         Means::Command("holdfast node update NODE --location NAME");
     ListDisks = list_disks(), "List the disks, with their states and classes.", Means::Command("holdfast disk list");
+    ListPools = list_pools(), "List the pools.", Means::Command("holdfast pool list");
     ShowSpace = show_space(), "Look at what takes the space.", Means::Command("holdfast fs df");
     ListPlacementRules = list_placement_rules(), "List the placement rules, and whether they are met.",
         Means::Command("holdfast placement list");
@@ -327,6 +334,12 @@ actions! {
     RecallFromOtherSite = recall_from_other_site(),
         "Bring the tiered files back from another site, with its recovery kit.",
         Means::Command("holdfast fs recall / --kit FILE");
+    TestTieringSite = test_tiering_site(),
+        "Check the network, the credentials or the mount of the site that holds the file's data, and test it.",
+        Means::Command("holdfast site test SITE");
+    VerifyTieringSite = verify_tiering_site(),
+        "Verify the site that holds the file's data, which also repairs what it can.",
+        Means::Command("holdfast repo verify SITE");
     GrantTieringKeys = grant_tiering_keys(),
         "Tier or recall the file with the site's passphrase, which gives the nodes the keys.",
         Means::Command("holdfast fs recall PATH");
@@ -367,6 +380,7 @@ actions! {
         Means::Command("holdfast fs leases");
     ListQuotas = list_quotas(), "Look at the quotas, and raise the one that is exhausted.",
         Means::Command("holdfast quota list");
+    ShowQuotas = show_quotas(), "List the quotas that are set.", Means::Command("holdfast quota list");
     RollBackPath = roll_back_path(), "To replace it instead, roll it back to the snapshot.",
         Means::Command("holdfast snapshot rollback SNAPSHOT PATH"), destructive: true;
     ListOpenFiles = list_open_files(), "List the open files, with the IDs of those who have them open.",
@@ -542,6 +556,8 @@ actions! {
         "To read everything within 30 days, verify 4% of the data at the site {site} every day.",
         Means::Command("holdfast repo verify {site} --every 1d --read-data 4%");
     ListSites = list_sites(), "List the sites, and adopt those that await it.", Means::Command("holdfast site list");
+    ShowSites = show_sites(), "List the sites.", Means::Command("holdfast site list");
+    ShowPolicies = show_policies(), "List the backup policies.", Means::Command("holdfast policy list");
     AdoptOtherSites = adopt_other_sites(), "Add any other site with its recovery kit.",
         Means::Command("holdfast site adopt SITE --kit FILE");
     ListPolicies = list_policies(), "Look at the backup policies, and resume or create one.",
@@ -616,6 +632,9 @@ actions! {
         Means::Option { subcommand: "cluster follow", option: "--policy NAME" };
     FollowWithKit = follow_with_kit(), "Follow the repository with its recovery kit.",
         Means::Command("holdfast cluster follow --kit FILE");
+    FollowMovedSite = follow_moved_site(),
+        "First follow the repository at its new address, with a recovery kit from after the move.",
+        Means::Command("holdfast cluster follow --kit FILE");
     ResumeFollowing = resume_following(), "Follow the primary again. That discards the changes of a test.",
         Means::Command("holdfast cluster follow"), destructive: true;
     PromoteHere = promote_here(), "Make this cluster the primary.",
@@ -645,11 +664,18 @@ actions! {
         Means::Command("holdfast job cancel {job}"), destructive: true;
     ListPrimaryDamage = list_primary_damage(), "On the primary, list the damaged files.",
         Means::Command("holdfast fs damaged");
-    RecoverOutdatedCopy = recover_outdated_copy(), "A recovery from the outdated copy must not adopt it.",
+    RecoverOutdatedCopy = recover_outdated_copy(),
+        "To recover a cluster from the outdated copy, do not adopt the site. The cluster then makes no backups to it.",
         Means::Option { subcommand: "cluster recover", option: "--no-adopt" };
     ReturnToOutdatedCopy = return_to_outdated_copy(),
         "If the new place is lost for good, continue without its newer backups, by moving the site back.",
         Means::Command("holdfast site move SITE URL --kit FILE --accept-older"), destructive: true;
+    RemoveMovePointer = remove_move_pointer(),
+        "If the new place and the cluster are both lost, delete the folder moved/ in the outdated copy, and recover \
+         from that copy without the newer backups.",
+        Means::Manual, destructive: true, guide: "sites.md";
+    CheckTarget = check_target(),
+        "Check the disk, the free space and the permissions of the target directory, and try again.", Means::Manual;
     RestorePathAsOf = restore_path_as_of(),
         "If the job says that the files are as of a time, restore the missing paths as of that time instead.",
         Means::Command("holdfast restore --kit KIT --at TIME --path PATH --to-cluster PATH");

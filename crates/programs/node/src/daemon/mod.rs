@@ -195,7 +195,7 @@ impl Daemon {
             None => (&self.stage.was_removed, "create a token on a member"),
         };
         let message = format!(
-            "{identity} has been removed, or fenced when a new cluster was forced: to reuse this \
+            "{identity} has been removed, or fenced (shut out) when a new cluster was forced: to reuse this \
              machine, {step} and join it again. Keep its volumes: the cluster takes their blocks back"
         );
         tracing::error!("{message}");

@@ -256,7 +256,7 @@ impl SiteHistory {
     pub fn lowering_alert(&self, view: &View) -> Option<v1::Alert> {
         let wait = self.lowering.filter(|wait| !is_over(*wait, view))?;
         let summary = text!(
-            "The soft-delete period of site {} falls at {}.",
+            "The soft-delete period of site {} will be shortened at {}.",
             Span::site(&self.site),
             Span::time(wait.purge_time())
         );

@@ -101,7 +101,8 @@ impl SiteUpkeep {
     /// Returns the alert about prunes that cannot run, at the state time `now`. The `policies` back up to the site.
     pub fn prune_alert(&self, site: &str, policies: &[PolicyTarget], now: Timestamp) -> Option<v1::Alert> {
         self.kept_out.filter(|since| since.plus(KEPT_OUT_MAX) <= now).map(|since| {
-            let summary = text!("Unfinished backups have kept prunes from site {} for over a week.", Span::site(site));
+            let summary =
+                text!("Unfinished backups have blocked the pruning of site {} for over a week.", Span::site(site));
             // An interrupted backup counts as unfinished until the next one of its policy has ended.
             let active = policies.iter().filter(|policy| !policy.spec.schedule.paused);
             let backups = active.map(|policy| Remedy::run_backup(&policy.spec.name));

@@ -34,7 +34,8 @@ impl TargetError {
     /// Returns the error with its remedies.
     pub fn explain(&self) -> Problem {
         let overwrite = matches!(self, Self::NotEmpty { .. }).then(Remedy::overwrite_files);
-        Problem::opaque(self.to_string()).with_remedies(overwrite)
+        let check = matches!(self, Self::Root { .. }).then(Remedy::check_target);
+        Problem::opaque(self.to_string()).with_remedies(overwrite).with_remedies(check)
     }
 
     /// Returns the message without the path `at`, for callers that print the path themselves.

@@ -449,7 +449,14 @@ fn advise_no_adopt(error: ImportError, new_authority: bool) -> ImportError {
         return error;
     }
     let detach = if new_authority { Remedy::promote_apart() } else { Remedy::promote_without_sites() };
-    ImportError::Start(error.into_failure().with_remedies([Remedy::check_promotion(), detach]))
+    let has_moved =
+        matches!(error, ImportError::Open(RepoError::Moved { .. }) | ImportError::Repository(RepoError::Moved { .. }));
+    let mut failure = error.into_failure();
+    // The usual remedies for a move are options of a restore, which a promotion lacks.
+    if has_moved {
+        failure.remedies = vec![Remedy::follow_moved_site()];
+    }
+    ImportError::Start(failure.with_remedies([Remedy::check_promotion(), detach]))
 }
 
 /// Returns the time of the repository's newest recovery point, and fails if the standby is known to be unable to reach it.

@@ -167,7 +167,7 @@ impl AuthorizerLayer {
             Caller::Anonymous => {
                 Status::unauthenticated(format!("{message}: present a client certificate issued by this cluster"))
             }
-            _ => Status::permission_denied(message),
+            _ => Status::permission_denied(format!("{message}: its role does not allow that, so ask an administrator")),
         })
     }
 

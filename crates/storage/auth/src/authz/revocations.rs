@@ -29,7 +29,7 @@ pub(super) struct Claim<'a> {
 /// Why a user's certificate is not valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 pub(super) enum Refusal {
-    #[display("has been revoked")]
+    #[display("has been revoked: ask an administrator for a new one")]
     Revoked,
     #[display("is blocked: another admin, or root on a node, can unblock the user")]
     Blocked,
@@ -40,12 +40,12 @@ pub(super) enum Refusal {
     NotInherited,
     #[display("is not registered with the cluster: ask an administrator for a new one")]
     Unregistered,
-    #[display("has expired, because the account has ended")]
+    #[display("has expired, because the account has ended: ask an administrator to extend it")]
     Ended,
-    #[display("has expired")]
+    #[display("has expired: ask an administrator for a new one")]
     Expired,
     /// The certificate outlasts the expiry that is recorded for its key.
-    #[display("has expired")]
+    #[display("has expired: ask an administrator for a new one")]
     NotRenewed,
 }
 

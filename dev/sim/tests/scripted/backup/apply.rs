@@ -47,6 +47,7 @@ fn apply_validates_first_shows_a_diff_and_is_idempotent() {
             ("paths", "path", "backup.toml:3:1: unknown field"),
             ("[\"/\"]", "[]", "backup.toml:3:9:"),
             ("kit =", "kitt =", "backup.toml:11:1: unknown field"),
+            ("kit =", "kitt =", "`url`, `passphrase_file`, `kit`"),
             ("kit =", "allow_http =", "backup.toml:11:14: invalid type"),
             ("\"kit\"", "\"missing/kit\"", "missing"),
             ("file://", "ftp://", "backup.toml:12:7:"),

@@ -6,6 +6,7 @@ use clap::{Args, Subcommand};
 use client::printable;
 use serde_json::{Value, json};
 use types::ErrorKind;
+use types::problem::{Problem, Remedy};
 use wire::v1;
 
 use crate::commands::examples;
@@ -281,8 +282,9 @@ pub fn print_scrub(job: &v1::Job, report: &v1::ScrubReport, output: &mut Output)
     if incomplete.is_empty() {
         return Ok(());
     }
-    let outcome = format!("could not verify everything on {}", incomplete.join(", "));
-    Err(CliError::Job { job: job.name.clone(), outcome: outcome.into(), kind: ErrorKind::Unavailable })
+    let outcome = Problem::opaque(format!("could not verify everything on {}; see above", incomplete.join(", ")))
+        .with_remedies([Remedy::show_nodes(), Remedy::scrub_pool(&job.subject)]);
+    Err(CliError::Job { job: job.name.clone(), outcome, kind: ErrorKind::Unavailable })
 }
 
 fn scrub_remainder(report: &v1::ScrubReport) -> String {

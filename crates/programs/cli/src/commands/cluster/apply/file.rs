@@ -199,8 +199,7 @@ impl Source {
 
     /// Parses the file. Local paths in it are relative to its directory.
     pub fn parse(&self) -> Result<Declarations> {
-        let mut file =
-            parse(&self.text).map_err(|error| self.error(error.span().unwrap_or_default(), error.message()))?;
+        let mut file = parse(self)?;
         let mut paths = Vec::new();
         for SiteEntry { passphrase_file, kit, options, .. } in file.site.values_mut() {
             paths.extend([passphrase_file, kit, &mut options.ca_file, &mut options.credentials_file]);
@@ -230,36 +229,45 @@ impl Source {
     }
 }
 
-fn parse(text: &str) -> Result<Declarations, toml::de::Error> {
-    let root = DeTable::parse(text)?;
-    let mut file = Declarations::deserialize(Deserializer::from(root.clone()))?;
+fn parse(source: &Source) -> Result<Declarations> {
+    let located = |error: toml::de::Error| source.error(error.span().unwrap_or_default(), error.message());
+    let root = DeTable::parse(&source.text).map_err(located)?;
+    let mut file = Declarations::deserialize(Deserializer::from(root.clone())).map_err(located)?;
     let root = root.get_ref();
     for (name, site) in &mut file.site {
-        site.options = other_keys(root, "site", &name.0, &["url", "passphrase_file", "kit"])?;
+        site.options = other_keys(source, root, "site", &name.0, &["url", "passphrase_file", "kit"])?;
     }
     for (name, policy) in &mut file.policy {
-        policy.patch = other_keys(root, "policy", &name.0, &["site", "sites"])?;
+        policy.patch = other_keys(source, root, "policy", &name.0, &["site", "sites"])?;
     }
     for (name, export) in &mut file.export {
-        export.get_mut().patch = other_keys(root, "export", name, &["path", "smb", "allow"])?;
+        export.get_mut().patch = other_keys(source, root, "export", name, &["path", "smb", "allow"])?;
     }
     Ok(file)
 }
 
 /// Parses the table `[kind.name]` without the keys that the first pass has `consumed`.
 fn other_keys<T: DeserializeOwned + Default>(
+    source: &Source,
     root: &DeTable<'_>,
     kind: &str,
     name: &str,
     consumed: &[&str],
-) -> Result<T, toml::de::Error> {
+) -> Result<T> {
     let entry = root.get(kind).and_then(|entries| entries.get_ref().get(name));
     let Some(entry) = entry else { return Ok(T::default()) };
     let DeValue::Table(mut table) = entry.get_ref().clone() else { return Ok(T::default()) };
     for key in consumed {
         table.remove(*key);
     }
-    T::deserialize(Deserializer::from(Spanned::new(entry.span(), table)))
+    T::deserialize(Deserializer::from(Spanned::new(entry.span(), table))).map_err(|error| {
+        let mut reason = error.message().to_owned();
+        // Serde ends this message with the fields of `T`, which lack the keys of the first pass.
+        if reason.starts_with("unknown field") {
+            reason = format!("{reason}, `{}`", consumed.join("`, `"));
+        }
+        source.error(error.span().unwrap_or_default(), reason)
+    })
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ use restore::drill::{self, Checker, choose};
 use restore::{RelativePath, Spool};
 use runtime::Tasks;
 use serde_json::json;
+use types::problem::{Remedy, Span};
 use types::{ErrorKind, Lin, PolicyTarget, Site, SnapshotId};
 use wire::v1;
 
@@ -91,6 +92,11 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
             "paths_not_compared": uncompared, "archived": archived, "failures": failures,
         });
         invocation.output.result(format!("site {}: drill {outcome} on a sample of {sample}", site.name), &value)?;
+        if !failures.is_empty() {
+            let risk = types::text!("restores from site {} with this kit may fail", Span::site(&site.name));
+            let warning = risk.remedy(Remedy::verify_site(&site.name)).remedy(Remedy::repeat_drill(&site.name));
+            invocation.output.warn_of(warning.or_code(wire::ErrorCode::DamageFound));
+        }
         findings += failures.len() as u64;
     }
     session.close().await?;

@@ -79,11 +79,11 @@ impl Sites for AdminService {
         let role = self.daemon.member()?.state.read(|view| import::role(&view)).await?;
         role.after(&roles::Event::Adopt).map_err(|refusal| {
             Failure::explained(ErrorKind::Conflict, ErrorCode::Restore, refusal.explain())
-                .context("that would fence the primary")
+                .context("that would fence the primary (lock it out of the site)")
         })?;
         if let Some(rival) = rival {
             let message = text!(
-                "that would fence cluster {}, which has begun to take over site {}: let it finish",
+                "that would fence cluster {} (lock it out), which has begun to take over site {}: let it finish",
                 Span::value(rival),
                 Span::site(&record.name)
             );
