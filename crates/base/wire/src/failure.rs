@@ -385,7 +385,7 @@ fn decode(status: &Status) -> Option<Failure> {
     Some(Failure { kind, code, message, remedies, fields, errno })
 }
 
-/// A status that did not originate in Holdfast, such as a lost connection, is classified by its gRPC code.
+/// A status without Holdfast's details, such as a lost connection or a refused certificate, is classified by its gRPC code.
 impl From<Status> for Failure {
     fn from(status: Status) -> Self {
         let failure = decode(&status).unwrap_or_else(|| {
@@ -397,7 +397,12 @@ impl From<Status> for Failure {
                 return ConnectError::Recovered.into();
             }
             let kind = if is_interrupted(&status) { ErrorKind::Unavailable } else { error_kind(status.code()) };
-            Self::new(kind, ErrorCode::Transport, message)
+            let code = match status.code() {
+                Code::PermissionDenied => ErrorCode::Denied,
+                Code::Unauthenticated => ErrorCode::Unauthenticated,
+                _ => ErrorCode::Transport,
+            };
+            Self::new(kind, code, message)
         });
         let header = status.metadata().get(REQUEST_HEADER).and_then(|name| name.to_str().ok());
         match header.and_then(RequestId::parse) {
@@ -567,7 +572,12 @@ mod tests {
         let lost = Failure::from(Status::unavailable("connection refused"));
         assert!(lost.is_transient());
         assert_eq!((lost.kind, lost.code.as_str()), (ErrorKind::Unavailable, "transport"));
-        assert_eq!(Failure::from(Status::unauthenticated("no")).kind, ErrorKind::Denied);
+        for (status, code) in
+            [(Status::unauthenticated("no"), "unauthenticated"), (Status::permission_denied("no"), "denied")]
+        {
+            let refusal = Failure::from(status);
+            assert_eq!((refusal.kind, refusal.code.as_str()), (ErrorKind::Denied, code));
+        }
     }
 
     #[tokio::test]
