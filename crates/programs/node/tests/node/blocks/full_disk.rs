@@ -76,7 +76,7 @@ async fn node_recovers_from_full_disk_without_loss() {
         }
     };
     let message = daemons.until("metadata changes are rejected", rejected).await;
-    assert!(message.contains("remove files"), "{message}");
+    assert!(message.contains("free some space on that disk"), "{message}");
     session.pin_snapshot(snapshot, "restore").await.expect("snapshots can be read");
     assert!(get_at(&client, find(&client, "0").await, Some(snapshot)).await.unwrap() == content(0, FILE_LENGTH));
     session.unpin_snapshot(snapshot).await.unwrap();
