@@ -55,7 +55,8 @@ struct State {
     near: BTreeMap<usize, Connection>,
     avoided_until: BTreeMap<usize, Instant>,
     next_survey: Option<Instant>,
-    /// The moving average of the times of the current node's large reads.
+    /// The moving average of the times of the current node's large reads. It forgets quickly, because those times include the wait
+    /// for the client's own link, which ends when a slow neighbour holds up the stream.
     current_read_time: Option<Duration>,
     /// See [`READ_DELAY_MAX`].
     read_delays: BTreeMap<usize, Duration>,
@@ -85,7 +86,7 @@ impl Neighbours {
     /// Records how long the current node took for a large read.
     pub fn record_current_read(&self, time: Duration) {
         let mut state = self.state.lock();
-        state.current_read_time = Some(state.current_read_time.map_or(time, |average| (average * 7 + time) / 8));
+        state.current_read_time = Some(state.current_read_time.map_or(time, |average| (average + time) / 2));
     }
 
     /// Records how long a neighbour took for a large read, and avoids it if it keeps being slow.

@@ -105,13 +105,19 @@ impl Network {
 
     /// Reads a file twice, and returns what each node has sent for the second read, in tenths of its length.
     fn read_tenths(&self, lin: Lin, length: usize) -> [u64; 3] {
+        self.read_tenths_after(1, lin, length)
+    }
+
+    /// Like [`Self::read_tenths`], after this many reads in which the client finds the near nodes and compares their speeds.
+    fn read_tenths_after(&self, earlier_reads: usize, lin: Lin, length: usize) -> [u64; 3] {
         let (world, endpoints, client) = (self.run.world.clone(), self.endpoints(), self.client.clone());
         let nodes = [0, 1, 2].map(|node| self.node(node).clone());
         let reader = self.run.world.spawn(&self.client, &[], async move {
             let sent = || nodes.each_ref().map(|node| world.sent_bytes(node, &client));
             let reader = connect(endpoints).await;
-            // The first read lets the client find the near nodes.
-            Box::pin(verify(&reader, lin, length)).await;
+            for _ in 0..earlier_reads {
+                Box::pin(verify(&reader, lin, length)).await;
+            }
             let before = sent();
             Box::pin(verify(&reader, lin, length)).await;
             let after = sent();
@@ -223,14 +229,14 @@ fn reader_leaves_a_near_node_whose_link_is_slow() {
         assert!(shares.iter().all(|share| (2..=5).contains(share)), "{shares:?}");
 
         world.set_link_rate_of(network.node(1), RATE / 10);
-        let shares = network.read_tenths(lin, LENGTH);
+        let shares = network.read_tenths_after(3, lin, LENGTH);
         assert!(shares[1] == 0 && shares[2] >= 2, "{shares:?}");
     });
 }
 
 #[test]
 fn reader_uses_all_near_nodes_in_turn() {
-    const LENGTH: usize = 24 * MIB;
+    const LENGTH: usize = 32 * MIB;
     World::run(235, |world| {
         let network = Network::form(world, 3);
         let lin = world.wait(network.start_write(&network.client, network.endpoints(), LENGTH), LIMIT).unwrap();
