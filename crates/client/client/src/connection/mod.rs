@@ -38,7 +38,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// The default of [`Self::buffer_bytes`], with which a mount stays under 512 MiB.
+    /// The default of [`Self::buffer_bytes`], with which a mount that copies large files stays under 512 MiB.
     pub const BUFFER_BYTES: usize = 96 << 20;
 
     /// Returns defaults for interactive use, with a retry timeout of 30 seconds.
