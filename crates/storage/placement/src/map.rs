@@ -41,6 +41,11 @@ impl PlacementKey {
         Self { hash: self.hash.wrapping_add(offset / STRIPE_LENGTH), ..self }
     }
 
+    /// Returns whether this is the key for the small files of a directory.
+    pub const fn is_small_file(self) -> bool {
+        self.is_small_file
+    }
+
     /// Returns the same key under another inode's placement rule.
     #[must_use]
     pub const fn owned_by(self, owner: Lin) -> Self {

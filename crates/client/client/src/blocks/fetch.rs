@@ -44,9 +44,9 @@ pub(crate) struct BlockUse {
 }
 
 impl BlockUse {
-    fn transfer(&self) -> Transfer {
+    fn transfer(&self, pg: PgId) -> Transfer {
         match self.offsets.values().min() {
-            Some(&offset) if self.length >= block::CHUNK_LENGTH_MIN => Transfer::large_read(self.lin, offset),
+            Some(&offset) if self.length >= block::CHUNK_LENGTH_MIN => Transfer::large_read(pg, self.lin, offset),
             _ => Transfer::SmallRead,
         }
     }
@@ -76,7 +76,7 @@ impl Client {
         let announce = async move {
             // Each node must learn of the blocks that will be fetched from it.
             client.await_neighbours().await;
-            let source = |extent: &Extent| (extent.pg, Transfer::large_read(lin, extent.offset));
+            let source = |extent: &Extent| (extent.pg, Transfer::large_read(extent.pg, lin, extent.offset));
             let runs: Vec<_> =
                 extents.chunk_by(|a, b| source(a) == source(b)).flat_map(|run| run.chunks(ANNOUNCED_IDS)).collect();
             for run in runs {
@@ -124,13 +124,13 @@ impl Client {
     /// Sends a request to the member whose turn it is, or else to the current node.
     async fn send_fetch(&self, request: v1::FetchRequest, used_by: Option<&BlockUse>) -> Result<v1::FetchResponse> {
         let length = used_by.map_or(0, |file| file.length);
-        let transfer = used_by.map_or(Transfer::SmallRead, BlockUse::transfer);
+        let pg = PgId(request.pg);
+        let transfer = used_by.map_or(Transfer::SmallRead, |file| file.transfer(pg));
         let send = |to: wire::Connection, unless_tiered: bool| {
             let request = v1::FetchRequest { unless_tiered, ..request.clone() };
             async move { to.call_expecting(request, length).await }
         };
-        let direct =
-            self.transfer_directly(PgId(request.pg), transfer, FETCH, |to| send(to, true)).await.transpose()?;
+        let direct = self.transfer_directly(pg, transfer, FETCH, |to| send(to, true)).await.transpose()?;
         if let Some(response) = direct.filter(|response| !response.blocks.is_empty()) {
             return Ok(response);
         }

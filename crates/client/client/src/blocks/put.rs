@@ -27,7 +27,7 @@ use crate::{ClientError, Piece, PlacementKey, Result, Session};
 const GROUPS_TRIED: u32 = 4;
 /// How often a write is repeated after a placement rule refused it, since the cached pool may be outdated.
 const REFUSALS_MAX: u32 = 2;
-/// A request is closed once it holds this many stored bytes of large blocks. Each node passes a request on only when it has all of
+/// A request is closed once it holds this many stored bytes of large files. Each node passes a request on only when it has all of
 /// it, so longer ones would leave the links idle for longer at the start and the end of a stream.
 const REQUEST_LARGE_LENGTH: usize = 2 << 20;
 /// Or this many stored bytes in all. Small files thus share a request, and with it a sync.
@@ -227,7 +227,7 @@ fn requests(blocks: Vec<(usize, EncodedBlock)>) -> Vec<Vec<(usize, EncodedBlock)
     let mut plain_length = 0;
     for (index, block) in blocks {
         length += block.stored.len();
-        if block.length as usize >= CHUNK_LENGTH_MIN {
+        if block.length as usize >= CHUNK_LENGTH_MIN && !block.key.is_small_file() {
             large_length += block.stored.len();
         }
         plain_length += block.length;
@@ -265,4 +265,24 @@ pub fn encode(blocks: Vec<PlainBlock>) -> Vec<EncodedBlock> {
         EncodedBlock { offset, key, digest: encoded.digest, length: encoded.plain_length, stored: encoded.stored }
     };
     blocks.into_iter().map(encode).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use types::Lin;
+
+    use super::*;
+
+    /// Returns the number of blocks in each request for 32 blocks of 512 KiB.
+    fn request_sizes(key: PlacementKey) -> Vec<usize> {
+        let stored = Bytes::from(vec![0; 512 << 10]);
+        let block = EncodedBlock { offset: 0, key, digest: Digest([0; 32]), length: 512 << 10, stored };
+        requests(vec![block; 32].into_iter().enumerate().collect()).iter().map(Vec::len).collect()
+    }
+
+    #[test]
+    fn small_files_share_longer_requests_than_a_stream() {
+        assert_eq!(request_sizes(PlacementKey::of_file(Lin(2), 0)), [4; 8]);
+        assert_eq!(request_sizes(PlacementKey::of_directory(Lin::ROOT)), [16; 2]);
+    }
 }

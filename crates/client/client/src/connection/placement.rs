@@ -42,8 +42,15 @@ pub enum Transfer {
 impl Transfer {
     /// Returns the large read of the block that starts at `offset` of a file. All clients choose the same node for it, so that only
     /// one caches it.
-    pub const fn large_read(lin: Lin, offset: u64) -> Self {
-        Self::LargeRead { turn: lin.0.wrapping_add(offset / READ_UNIT) }
+    ///
+    /// The start of a file is read from the same member for the whole group. The small files of a directory follow each other on
+    /// its disks, and a disk that served only some of them would seek for each.
+    pub const fn large_read(pg: PgId, lin: Lin, offset: u64) -> Self {
+        let turn = match offset / READ_UNIT {
+            0 => pg.0 as u64,
+            unit => lin.0.wrapping_add(unit),
+        };
+        Self::LargeRead { turn }
     }
 }
 
@@ -225,4 +232,16 @@ fn active_addresses(group: &PlacementGroup, nodes: &[v1::NodeAddress]) -> Vec<St
         group.replicas.iter().any(|replica| replica.node.0 == node.node && replica.state.counts_towards_quorum())
     };
     nodes.iter().filter(is_active).map(|node| node.address.clone()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn small_files_of_a_group_are_read_from_one_member() {
+        let read = |pg, lin| Transfer::large_read(PgId(pg), Lin(lin), 0);
+        assert_eq!(read(7, 100), read(7, 101));
+        assert_ne!(read(7, 100), read(8, 100));
+    }
 }
