@@ -35,7 +35,8 @@ const PROBE_DISTANCE: usize = 256 << 10;
 /// The latest time at which the export becomes read-only, from the start of the writes.
 const READ_ONLY_MS_MAX: u64 = 3000;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-const LIMIT: Duration = Duration::from_secs(300);
+/// A mount that reaches only a distant follower takes about 6 s for each of up to 38 writes, since it must renew its allowance for each.
+const LIMIT: Duration = Duration::from_secs(600);
 
 /// What the clients have been promised. It outlives their processes.
 #[derive(Default)]
