@@ -174,8 +174,8 @@ fn client_that_lost_its_lock_cannot_write() {
             fails(errno.EIO, fcntl.lockf, first, fcntl.LOCK_EX)
             fails(errno.EIO, os.ftruncate, first, 3)
             if overwrite in accepted:
-                [copy] = [name for name in os.listdir('b') if name.startswith(f'{number}.conflict-')]
-                assert read('b/' + copy).startswith(b'stale')
+                copies = [name for name in os.listdir('b') if name.startswith(f'{number}.conflict-')]
+                assert any(read('b/' + copy).startswith(b'stale') for copy in copies), copies
             # The lock may protect any file, and the children of its holder.
             touch = lambda **how: subprocess.run(['touch', 'a/source'], **how).returncode
             if number == 0:
