@@ -30,6 +30,9 @@ const HUGE_PAGE_BYTES: usize = 2 << 20;
 /// The most memory that waits for reuse. It must exceed the 48 MiB that a volume completes at once, because the next blocks
 /// have other lengths. It must also hold the 80 MiB of a backup's object.
 const IDLE_BYTES_MAX: usize = 128 << 20;
+/// Beyond this many bytes, in use or idle, the pool maps fresh memory only in exchange for idle memory of other sizes. Those would
+/// otherwise add to the process's peak.
+const EXCHANGE_BYTES_MIN: usize = 320 << 20;
 /// Memory returns to the kernel after it has been idle for one to two of these intervals.
 const RELEASE_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -257,6 +260,8 @@ struct Idle {
     mappings: VecDeque<Mapping>,
     /// The sum of their capacities.
     bytes: usize,
+    /// The sum of the capacities of the mappings that are in use.
+    lent: usize,
     /// How many of the first mappings have been idle since the last call of [`Pool::release_unused`].
     unused: usize,
 }
@@ -272,14 +277,14 @@ impl Idle {
 
 impl Pool {
     const fn new() -> Self {
-        Self { idle: Mutex::new(Idle { mappings: VecDeque::new(), bytes: 0, unused: 0 }) }
+        Self { idle: Mutex::new(Idle { mappings: VecDeque::new(), bytes: 0, lent: 0, unused: 0 }) }
     }
 
     fn buffer(&'static self, length: usize) -> Buffer {
         let capacity = capacity_for(length);
         // The heap also serves a process that has reached its limit of mappings.
         let mapping = match capacity >= POOLED_BYTES_MIN {
-            true => self.take(capacity).or_else(|| Mapping::new(capacity).ok()),
+            true => self.take(capacity).or_else(|| self.map(capacity)),
             false => None,
         };
         let memory = match mapping {
@@ -293,16 +298,33 @@ impl Pool {
     fn take(&self, capacity: usize) -> Option<Mapping> {
         let mut idle = self.idle.lock();
         let index = idle.mappings.iter().rposition(|mapping| mapping.capacity == capacity)?;
+        idle.lent += capacity;
         idle.remove(index)
+    }
+
+    /// Maps fresh memory, and unmaps idle memory for it beyond [`EXCHANGE_BYTES_MIN`].
+    fn map(&self, capacity: usize) -> Option<Mapping> {
+        let mut evicted = Vec::new();
+        let mut idle = self.idle.lock();
+        let kept = idle.bytes.saturating_sub(capacity).max(EXCHANGE_BYTES_MIN.saturating_sub(idle.lent + capacity));
+        while idle.bytes > kept {
+            evicted.extend(idle.remove(0));
+        }
+        drop(idle);
+        drop(evicted);
+        let mapping = Mapping::new(capacity).ok()?;
+        self.idle.lock().lent += capacity;
+        Some(mapping)
     }
 
     /// Keeps a mapping. The oldest ones make room for it, so that the pool follows the sizes in demand.
     fn put(&self, mapping: Mapping) {
+        let mut evicted = Vec::new();
+        let mut idle = self.idle.lock();
+        idle.lent -= mapping.capacity;
         if mapping.capacity > IDLE_BYTES_MAX {
             return;
         }
-        let mut evicted = Vec::new();
-        let mut idle = self.idle.lock();
         idle.bytes += mapping.capacity;
         idle.mappings.push_back(mapping);
         while idle.bytes > IDLE_BYTES_MAX {
@@ -401,10 +423,22 @@ mod tests {
     fn idle_memory_is_bounded_and_the_oldest_makes_room() {
         let pool = pool();
         drop((0..20).map(|_| pool.buffer(8 * MIB)).collect::<Vec<_>>());
-        drop(pool.buffer(2 * IDLE_BYTES_MAX));
+        drop(pool.buffer(IDLE_BYTES_MAX + 1));
         assert_eq!(idle_bytes(pool), IDLE_BYTES_MAX);
         drop(pool.buffer(2 * MIB));
         assert_eq!(idle_bytes(pool), IDLE_BYTES_MAX - 6 * MIB);
+    }
+
+    #[test]
+    fn idle_memory_of_other_sizes_does_not_add_to_a_high_peak() {
+        let pool = pool();
+        drop((0..8).map(|_| pool.buffer(8 * MIB)).collect::<Vec<_>>());
+        let _most = pool.buffer(EXCHANGE_BYTES_MIN - 64 * MIB);
+        assert_eq!(idle_bytes(pool), 64 * MIB);
+        let more = pool.buffer(16 * MIB);
+        assert_eq!(idle_bytes(pool), 48 * MIB);
+        drop(more);
+        assert_eq!(idle_bytes(pool), 64 * MIB);
     }
 
     #[test]
