@@ -61,6 +61,10 @@ def running(cluster, file_audit):
     """Starts a Holdfast cluster, and yields the command of its admin's CLI."""
     try:
         cluster.bootstrap()
+        if not cluster.volumes:
+            # The benchmarks assume that the machine's own disk is an SSD. A virtual one reports that it rotates.
+            for number in range(1, cluster.nodes + 1):
+                cluster.cli("disk", "add", str(cluster.node(number) / "volume"), "--class", "ssd", node=number)
         if not file_audit:
             cluster.cli("audit", "--files", "--set-size", "0")
         yield admin_command(cluster)

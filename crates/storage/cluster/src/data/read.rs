@@ -221,8 +221,10 @@ impl BlockReader {
             Ok::<_, ClusterError>(plan)
         };
         let plan = self.state.read_local(locate).await?;
+        let registry = &self.peers.registry;
         for (volume, ids) in plan.local {
-            if !self.peers.registry.is_slow(volume) {
+            // An SSD has no seeks to save, and holding the blocks would cost a quarter of a read's CPU time.
+            if !registry.is_slow(volume) && !registry.is_ssd(volume) {
                 self.volumes.read_ahead(volume, &ids);
             }
         }

@@ -11,7 +11,8 @@ use std::sync::Arc;
 use auth::{KnownKey, Membership};
 use namespace::View;
 use parking_lot::RwLock;
-use types::{Node, NodeId, VolumeId};
+use placement::Classes;
+use types::{DiskClass, Node, NodeId, VolumeId};
 
 use crate::membership::NodeStates;
 use crate::{ReplicatedState, Result};
@@ -29,6 +30,7 @@ struct Cache {
     /// Only grows, because a fenced node stays a Raft learner for a moment after its records are deleted.
     fenced: BTreeSet<NodeId>,
     slow_volumes: BTreeSet<VolumeId>,
+    classes: Classes,
     /// The highest node ID ever assigned.
     last_id: u64,
     /// Whether a peer has reported that this node was removed.
@@ -71,6 +73,7 @@ impl Registry {
         let states = NodeStates::read(view)?;
         self.known.write().fenced.extend(nodes.iter().map(|node| node.id).filter(|node| states.of(*node).fenced));
         self.known.write().slow_volumes = states.slow_volumes();
+        self.known.write().classes = states.classes();
         self.replace(nodes, view.last_node_id());
         Ok(())
     }
@@ -83,6 +86,11 @@ impl Registry {
     /// Returns whether a volume is slow, and should be read last.
     pub fn is_slow(&self, volume: VolumeId) -> bool {
         self.known.read().slow_volumes.contains(&volume)
+    }
+
+    /// Returns whether a volume is known to be on an SSD.
+    pub(crate) fn is_ssd(&self, volume: VolumeId) -> bool {
+        self.known.read().classes.0.get(&volume) == Some(&DiskClass::Ssd)
     }
 
     /// Returns whether some volume of a node is slow.
