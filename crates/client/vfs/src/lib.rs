@@ -83,7 +83,7 @@ use crate::session::Sessions;
 use crate::xattr::ListedFiles;
 
 /// One client's view of the file system. With the default of [`client::Options::buffer_bytes`], caches and write buffers together
-/// take about 400 MiB. Hundreds of files that are written at once can raise that by half, since each may exceed the limit by one write.
+/// take about 400 MiB.
 ///
 /// Locks are taken in this order: `client_caches`, `open_files`, a file's own state, `local`, any other.
 pub struct Vfs {

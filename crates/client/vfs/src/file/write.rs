@@ -287,13 +287,19 @@ impl Vfs {
             if is_withdrawn() {
                 return Ok(false);
             }
-            {
+            let is_buffered = {
                 let mut state = file.writes.lock();
                 // Another writer may have come first meanwhile, or ended the allowance.
-                if state.can_combine(mode) && self.allowance.is_open() {
+                let can_buffer = state.can_combine(mode) && self.allowance.is_open();
+                if can_buffer {
                     let offset = state.range_of(mode, data.len(), range.start)?.start;
-                    return self.buffer_write(handle, &mut state, tenure, mode, offset, data).map(|()| true);
+                    self.buffer_write(handle, &mut state, tenure, mode, offset, data)?;
                 }
+                can_buffer
+            };
+            if is_buffered {
+                self.return_excess_memory(file).await;
+                return Ok(true);
             }
             self.write_back(file).await?;
         }
@@ -326,14 +332,34 @@ impl Vfs {
 
     fn must_wait(&self, state: &WriteState) -> bool {
         // Without write-back, the window does not apply, so that a buffer can fill and be cut at content-defined boundaries.
-        let memory = self.client.buffer_bytes();
-        let budget =
-            if state.is_writing_back() { self.client.upload_window() } else { memory + memory / RESERVE_PARTS };
-        let is_over_budget = self.dirty_bytes.load(Ordering::Relaxed) > budget && !state.expects_more;
-        state.in_flight.len() >= BATCHES_IN_FLIGHT_MAX || is_over_budget || state.is_ahead_of_chunker()
+        let budget = if state.is_writing_back() { self.client.upload_window() } else { self.dirty_bytes_max() };
+        state.in_flight.len() >= BATCHES_IN_FLIGHT_MAX || self.is_over(budget, state) || state.is_ahead_of_chunker()
     }
 
-    /// Slows a fast writer down. It waits only for its own file's write-back. The handle reports any failure.
+    fn dirty_bytes_max(&self) -> usize {
+        let memory = self.client.buffer_bytes();
+        memory + memory / RESERVE_PARTS
+    }
+
+    /// Returns whether a file's writer must yield to a budget. The parts of one append never do, because they commit together.
+    fn is_over(&self, budget: usize, state: &WriteState) -> bool {
+        self.dirty_bytes.load(Ordering::Relaxed) > budget && !state.expects_more
+    }
+
+    /// Writes a file back if the memory is full. Otherwise each of many files could keep one write beyond it. The handle reports
+    /// any failure.
+    async fn return_excess_memory(&self, file: &Arc<OpenFile>) {
+        let is_excess = {
+            let state = file.writes.lock();
+            !state.is_writing_back() && self.is_over(self.dirty_bytes_max(), &state)
+        };
+        if is_excess {
+            let _ = self.write_back(file).await;
+        }
+    }
+
+    /// Slows a fast writer down. It waits only for its own file's write-back, and without one leaves the limit to
+    /// [`Self::return_excess_memory`]. The handle reports any failure.
     async fn make_room(&self, file: &Arc<OpenFile>, mode: WriteMode) {
         let _turn = file.throttled.lock().await;
         let mut chunked = file.chunked.subscribe();
@@ -342,7 +368,7 @@ impl Vfs {
                 let state = file.writes.lock();
                 let oldest = state.in_flight.front().map(|oldest| oldest.number);
                 match state.can_combine(mode) {
-                    true if !self.must_wait(&state) => return,
+                    true if !self.must_wait(&state) || !state.is_writing_back() => return,
                     true => (oldest, state.is_ahead_of_chunker() || (state.is_chunking && oldest.is_none())),
                     false => (None, false),
                 }

@@ -34,6 +34,10 @@ const LOGGED_RANGES_MAX: usize = 64;
 /// A buffer is committed once its first write is this old.
 const BUFFER_AGE_MAX: Duration = Duration::from_millis(750);
 pub const WRITE_BACK_INTERVAL: Duration = Duration::from_millis(250);
+/// Old buffers are written back in groups of this many. Each needs its memory again while it is encoded and sent.
+const OLD_BUFFERS_AT_ONCE: usize = 32;
+/// The next group starts after this time regardless, so that a distant cluster or a stuck file delays it only briefly.
+const OLD_BUFFERS_PAUSE_MAX: Duration = Duration::from_millis(100);
 /// How long the rest of a partial append may take to arrive.
 const APPEND_PART_DELAY: Duration = Duration::from_millis(100);
 
@@ -523,15 +527,27 @@ impl Vfs {
 
     pub(crate) async fn write_back_old_buffers(self: Arc<Self>) {
         let files: Vec<_> = self.open_files.lock().values().cloned().collect();
-        let now = self.clock.now();
-        for file in files {
-            let mut state = file.writes.lock();
-            let is_old = state.first_write.is_some_and(|first| first + BUFFER_AGE_MAX <= now);
-            let is_partial = state.expects_more && state.last_write.is_some_and(|last| now < last + APPEND_PART_DELAY);
-            if is_old && !is_partial && !state.is_writing_back() {
-                self.start_write_back(&file, &mut state, Purpose::Flush);
+        let mut started = Vec::new();
+        for file in &files {
+            started.extend(self.write_back_if_old(file).map(|number| file.wait_for_batch(number)));
+            if started.len() == OLD_BUFFERS_AT_ONCE {
+                let group = futures::future::join_all(mem::take(&mut started));
+                let _ = self.clock.timeout(OLD_BUFFERS_PAUSE_MAX, group).await;
             }
         }
+    }
+
+    /// Returns the number of the batch that it has started, if any.
+    fn write_back_if_old(&self, file: &Arc<OpenFile>) -> Option<u64> {
+        let now = self.clock.now();
+        let mut state = file.writes.lock();
+        let is_old = state.first_write.is_some_and(|first| first + BUFFER_AGE_MAX <= now);
+        let is_partial = state.expects_more && state.last_write.is_some_and(|last| now < last + APPEND_PART_DELAY);
+        if !is_old || is_partial || state.is_writing_back() {
+            return None;
+        }
+        self.start_write_back(file, &mut state, Purpose::Flush);
+        state.awaited_batch(Purpose::Flush)
     }
 }
 

@@ -28,6 +28,7 @@ struct Fixture {
     daemons: Daemons,
     admin: Client,
     proxy: Proxy,
+    client: Client,
     vfs: Arc<Vfs>,
     directory: Node,
     /// What each file consists of.
@@ -51,9 +52,9 @@ impl Fixture {
         let tasks = Tasks::new("test");
         let options = Options { buffer_bytes, ..Options::new(vec![Endpoint::Unix(socket)], tasks.clone()) };
         let client = Client::connect(options).await.unwrap();
-        let vfs = Vfs::new(client, "test".to_owned(), front_end, Clock::real(), tasks).await.unwrap();
+        let vfs = Vfs::new(client.clone(), "test".to_owned(), front_end, Clock::real(), tasks).await.unwrap();
         let directory = vfs.create(Node::head(Lin::ROOT), name("d"), new(FileKind::Directory)).await.unwrap().node;
-        let fixture = Self { daemons, admin, proxy, vfs, directory, bytes: content(1, length) };
+        let fixture = Self { daemons, admin, proxy, client, vfs, directory, bytes: content(1, length) };
         fixture.vfs.stop_after_loss("test".to_owned(), fixture.rescue_directory());
         fixture
     }
@@ -257,5 +258,76 @@ fn stream_that_fills_the_memory_does_not_hold_up_a_small_write() {
         fixture.write(&large, 0..length, length).await;
         assert_eq!(fixture.vfs.try_write(&large, WriteMode::At(length as u64), b"more"), None);
         assert_eq!(fixture.vfs.try_write(&small, WriteMode::At(1), b"more"), Some(Ok(())));
+    });
+}
+
+#[test]
+fn many_files_share_the_memory_for_uncommitted_bytes() {
+    simulate(async || {
+        let length = MIB / 4;
+        let fixture = Fixture::with_memory(FrontEnd::NfsServer, length, 3 * MIB).await;
+        let mut files = Vec::new();
+        for number in 0..40 {
+            files.push(fixture.create(&number.to_string()).await);
+        }
+        for file in &files {
+            fixture.write(file, 0..length, length).await;
+            let uncommitted = fixture.vfs.backlog().bytes;
+            assert!(uncommitted <= 4 * MIB as u64, "{uncommitted} bytes exceed the memory and its reserve");
+        }
+        fixture.vfs.flush_all().await.unwrap();
+        fixture.assert_stored("39", length).await;
+    });
+}
+
+#[test]
+fn old_buffers_of_many_files_are_written_back_in_groups() {
+    simulate(async || {
+        let length = 64 << 10;
+        let fixture = Fixture::new(FrontEnd::NfsServer, length).await;
+        let mut files = Vec::new();
+        for number in 0..100 {
+            files.push(fixture.create(&number.to_string()).await);
+        }
+        futures::future::join_all(files.iter().map(|file| fixture.write(file, 0..length, length))).await;
+        fixture.proxy.stall();
+        let clock = Clock::real();
+        // Each upload of this length adds two seconds.
+        let uploads = || fixture.client.upload_grace().as_secs() / 2;
+        while uploads() == 0 {
+            clock.sleep(Duration::from_millis(10)).await;
+        }
+        assert!(uploads() <= 32, "{} uploads at once", uploads());
+        clock.sleep(Duration::from_secs(2)).await;
+        assert!(uploads() >= 100, "only {} uploads have started during a stall", uploads());
+        fixture.proxy.release();
+        fixture.vfs.flush_all().await.unwrap();
+        fixture.assert_stored("99", length).await;
+    });
+}
+
+#[test]
+fn announced_blocks_are_read_ahead_except_on_an_ssd() {
+    simulate(async || {
+        let fixture = Fixture::new(LEASED, 0).await;
+        let session = fixture.admin.open_session("test").await.unwrap();
+        let read_bytes = async || {
+            let metrics = fixture.daemons.metrics(0).await.unwrap();
+            let line = metrics.lines().find(|line| line.starts_with("holdfast_volume_get_bytes_total")).unwrap();
+            line.rsplit_once(' ').unwrap().1.parse::<u64>().unwrap()
+        };
+        for (seed, class) in [(2, "hdd"), (3, "ssd")] {
+            let dir = fixture.daemons.home(0).join("disk/volume").display().to_string();
+            let request = v1::AddVolumeRequest { dir, disk_class: Some(class.to_owned()), node: 0 };
+            fixture.admin.add_volume(request).await.unwrap();
+            put(&session, class, &content(seed, FULL)).await;
+            Clock::real().sleep(Duration::from_secs(1)).await;
+            let lin = find(&fixture.admin, class).await;
+            let map = fixture.admin.extent_map(lin, 0, None).await.unwrap();
+            let before = read_bytes().await;
+            fixture.admin.announce_reads(lin, None, block_extents(&map.extents));
+            Clock::real().sleep(Duration::from_secs(1)).await;
+            assert_eq!(read_bytes().await > before, class == "hdd", "{class}");
+        }
     });
 }
