@@ -29,8 +29,9 @@ use crate::{Node, Result, Stat, Version, Vfs};
 const CACHED_FILE_BYTES_MAX: u64 = 96 << 20;
 /// The read-ahead that any reader may have, in bytes. It grows with the read offset, so that reading a file's header prefetches little.
 const READ_AHEAD_BASE: u64 = 16 << 20;
-/// The read-ahead of a long sequential run, in bytes. It spans several stripes, so that several nodes send at once.
-const READ_AHEAD_MAX: u64 = 3 * Client::ANNOUNCE_STEP;
+/// The read-ahead of a long sequential run, in bytes. It spans several stripes, so that several nodes send at once. More would
+/// only overflow the queues of the links, and the retransmissions would make a node seem slow.
+const READ_AHEAD_MAX: u64 = 2 * Client::ANNOUNCE_STEP;
 /// The most bytes by which one read advances the read-ahead, which bounds the extents that it examines.
 const READ_AHEAD_STEP: u64 = 4 << 20;
 /// The nodes do not read ahead for a sequential run of up to this many bytes, which may be a header or one random read.
@@ -38,7 +39,7 @@ const UNANNOUNCED_BYTES: u64 = 2 << 20;
 /// The blocks in flight on any link. They cover [`READ_AHEAD_BASE`].
 const PREFETCHES_BASE: usize = 16;
 /// The blocks in flight on a fast link. They cover [`READ_AHEAD_MAX`], and are fewer than the data connections to one node.
-const PREFETCHES_MAX: usize = 48;
+const PREFETCHES_MAX: usize = 32;
 /// A prefetch that takes longer shows that the link is full. Further ones would only share it, until all of them time out.
 const SLOW_PREFETCH: Duration = Duration::from_secs(5);
 /// The kernel reorders its own read-ahead requests, so a read within this many of its own lengths of the previous one counts as
@@ -518,10 +519,10 @@ mod tests {
         (0..100).for_each(|_| cache.record_prefetch(Duration::ZERO));
         let mebibytes = |reads: &mut ReadHistory, offset: u64| cache.read_ahead_window(reads, offset << 20) >> 20;
         let [mut first, mut second] = [ReadHistory::default(), ReadHistory::default()];
-        assert_eq!([1, 16, 30, 100].map(|offset| mebibytes(&mut first, offset)), [4, 16, 30, 48]);
+        assert_eq!([1, 16, 30, 100].map(|offset| mebibytes(&mut first, offset)), [4, 16, 30, 32]);
         assert_eq!([mebibytes(&mut second, 100), mebibytes(&mut first, 100)], [24, 24]);
         assert!(second.record(&(500 << 20..501 << 20), 1 << 20) == Pattern::Random);
-        assert_eq!([mebibytes(&mut second, 501), mebibytes(&mut first, 100)], [16, 48]);
+        assert_eq!([mebibytes(&mut second, 501), mebibytes(&mut first, 100)], [16, 32]);
         cache.record_prefetch(2 * SLOW_PREFETCH);
         assert_eq!(mebibytes(&mut first, 100), 16);
     }
@@ -529,9 +530,9 @@ mod tests {
     #[test]
     fn concurrent_reads_within_the_read_ahead_continue_a_stream() {
         let stream = Some(Arc::default());
-        let mut reads = ReadHistory { position: 100 << 20, prefetched: 148 << 20, stream, ..ReadHistory::default() };
+        let mut reads = ReadHistory { position: 100 << 20, prefetched: 132 << 20, stream, ..ReadHistory::default() };
         let is_sequential = |at: u64| reads.record(&(at << 20..(at + 1) << 20), 1 << 20) == Pattern::Sequential;
-        assert_eq!([124, 101, 140, 10].map(is_sequential), [true, true, true, false]);
+        assert_eq!([124, 101, 130, 10].map(is_sequential), [true, true, true, false]);
     }
 
     #[test]
