@@ -40,6 +40,16 @@ pub enum Refusal {
     OverQuota,
 }
 
+/// What the credentials may not read of Object Lock.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Hidden {
+    #[default]
+    Nothing,
+    ObjectLocks,
+    /// Also the default retention.
+    All,
+}
+
 type Rule = Box<dyn FnMut(&Request) -> Option<Refusal> + Send>;
 
 /// The only bucket of a world. Clones share it.
@@ -57,6 +67,7 @@ pub struct Bucket {
     locks: Arc<Mutex<Option<BTreeMap<String, Lock>>>>,
     /// The retention that new objects get.
     default_lock: Arc<Mutex<Option<DefaultLock>>>,
+    hidden: Arc<Mutex<Hidden>>,
 }
 
 impl Bucket {
@@ -73,6 +84,7 @@ impl Bucket {
             overwritten: Arc::default(),
             locks: Arc::default(),
             default_lock: Arc::default(),
+            hidden: Arc::default(),
         };
         world().provide::<dyn Connector>(None, Arc::new(bucket.clone()));
         fs::write(cli.dir().join("credentials"), CREDENTIALS).unwrap();
@@ -116,6 +128,10 @@ impl Bucket {
             Some(DefaultLock { mode: LockMode::Compliance, period: Duration::from_hours(days * 24) });
     }
 
+    pub fn hide(&self, hidden: Hidden) {
+        *self.hidden.lock() = hidden;
+    }
+
     /// Returns when the first lock ends among the objects under a prefix. All of them must have one.
     pub fn first_expiry(&self, prefix: &str) -> types::Timestamp {
         let locks = self.locks.lock().clone().unwrap();
@@ -152,6 +168,12 @@ impl Bucket {
     /// Deletes an object, whatever the rule.
     pub fn lose(&self, name: &str) {
         Runtime::new().unwrap().block_on(self.objects.delete(name)).unwrap();
+    }
+
+    /// Overwrites an object as another client would, whatever the rule. Listings then show the present time.
+    pub fn replace(&self, name: &str, bytes: Bytes) {
+        self.lose(name);
+        Runtime::new().unwrap().block_on(self.objects.put_new(name, bytes)).unwrap();
     }
 
     fn send<'a, T: 'a>(&self, operation: Operation, name: &str, length: u64, reply: Reply<'a, T>) -> Reply<'a, T> {
@@ -233,11 +255,15 @@ impl Backend for Bucket {
     fn default_lock(&self) -> Reply<'_, Option<DefaultLock>> {
         let unapplied = DefaultLock { mode: LockMode::Compliance, period: Duration::from_hours(30 * 24) };
         let default = self.default_lock.lock().unwrap_or(unapplied);
-        Box::pin(async move { Ok(self.locks.lock().as_ref().map(|_| default)) })
+        let is_visible = *self.hidden.lock() != Hidden::All;
+        Box::pin(async move { Ok((is_visible && self.locks.lock().is_some()).then_some(default)) })
     }
 
     fn lock_of<'a>(&'a self, name: &'a str) -> Reply<'a, Option<Lock>> {
-        Box::pin(async move { Ok(self.locks.lock().as_ref().and_then(|locks| locks.get(name).copied())) })
+        let is_visible = *self.hidden.lock() == Hidden::Nothing;
+        Box::pin(async move {
+            Ok(self.locks.lock().as_ref().filter(|_| is_visible).and_then(|locks| locks.get(name).copied()))
+        })
     }
 
     fn set_lock<'a>(&'a self, name: &'a str, lock: Lock) -> Reply<'a, ()> {

@@ -271,6 +271,30 @@ fn partial_restore_has_each_file_that_any_attempt_has_completed() {
 }
 
 #[test]
+fn partial_restore_has_the_deduplicated_blocks_that_later_prunes_have_moved_or_dropped() {
+    simulate(|| {
+        let fixture = Fixture::new(1);
+        let cli = &fixture.cli;
+        fixture.put("a", 2, FILE_LENGTH);
+        fixture.finish();
+        cli.ok("fs rm /tree/a/a001");
+        fixture.finish();
+        fs::copy(fixture.cluster.path("tree/a/a000"), fixture.cluster.path("tree/a/copy")).unwrap();
+        cli.all_ok(&["fs put DIR/tree/a/a001 /tree/a/a001", "fs put DIR/tree/a/copy /tree/a/copy"]);
+        fixture.put("b", 7, FILE_LENGTH);
+        fixture.upload(1);
+        cli.all_ok(&["job cancel backup-3", "policy update p --keep-last 1"]);
+        let restored = fixture.restored(" --partial");
+        assert!(restored > 3 * FILE_LENGTH, "{restored}");
+        fixture.allow(u64::MAX);
+        for repacked in [1, 0] {
+            assert_eq!(cli.run_json("repo prune cloud --grace 0s").last_row()["objects_repacked"], repacked);
+            assert_eq!(fixture.restored(" --partial"), restored);
+        }
+    });
+}
+
+#[test]
 fn backup_ends_however_soon_its_objects_are_archived() {
     simulate(|| {
         let mut fixture = Fixture::with_settings(1, "object_mib = 1");

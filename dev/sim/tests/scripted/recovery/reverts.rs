@@ -10,6 +10,7 @@ use sim::cluster::{Cluster, simulate};
 use super::{contents, start_old};
 use crate::backup::bucket::{Bucket, Refusal};
 use crate::support::runbooks::{start, stop};
+use crate::support::write_random;
 
 /// Stops the nodes, replaces their directories that end in `to` with copies of those that end in `from`, and starts them.
 fn copy_disks(cluster: &mut Cluster, nodes: &[usize], from: &str, to: &str) {
@@ -167,5 +168,55 @@ fn node_that_is_reverted_to_before_its_adoption_is_told_so() {
             cli.fails("backup run p", "to an earlier image").assert_stderr("holdfast site adopt");
             cli.all_ok(&["site adopt cloud --kit DIR/kit", "backup run p"]);
         }
+    });
+}
+
+/// Tiers `/d/cold`, and reverts the node to before a prune that has repacked that file.
+fn revert_to_before_a_repack() -> (Cluster, Bucket) {
+    let mut cluster = Cluster::formed(1).unwrap();
+    let cli = cluster.cli(1);
+    let bucket = Bucket::add(&cli, "");
+    bucket.objects().shorten_latency();
+    for name in ["cold", "dead"] {
+        write_random(&cluster.path(name), 300 << 10);
+    }
+    cli.all_ok(&["fs mkdir /d", "fs put DIR/cold /d/cold", "fs put DIR/dead /d/dead"]);
+    cli.all_ok(&["policy create p --site cloud /d --keep-last 1", "backup run p", "fs tier /d/cold --kit DIR/kit"]);
+    copy_disks(&mut cluster, &[1], "", ".image");
+    cli.all_ok(&["fs rm /d/dead", "backup run p --accept-shrunk"]);
+    assert_eq!(cli.run_json("repo prune cloud --grace 0s").last_row()["objects_repacked"], 1);
+    copy_disks(&mut cluster, &[1], ".image", "");
+    (cluster, bucket)
+}
+
+#[track_caller]
+fn assert_reads_tiered_file(cluster: &Cluster) {
+    let cli = cluster.cli(1);
+    assert!(cli.bytes("fs cat /d/cold") == fs::read(cluster.path("cold")).unwrap());
+    assert_eq!(cli.run_json("status").last_row()["sites"][0]["problems"].to_string(), "[]");
+}
+
+#[test]
+fn adoption_makes_the_tiered_files_readable_that_the_lost_history_has_repacked() {
+    simulate(|| {
+        let (cluster, _bucket) = revert_to_before_a_repack();
+        cluster.cli(1).all_ok(&["site adopt cloud --kit DIR/kit", "backup run p", "repo verify cloud"]);
+        assert_reads_tiered_file(&cluster);
+    });
+}
+
+#[test]
+fn verification_reports_tiered_blocks_that_the_nodes_cannot_decrypt_and_heals_them_with_the_kit() {
+    simulate(|| {
+        let (cluster, bucket) = revert_to_before_a_repack();
+        let cli = cluster.cli(1);
+        // The adoption then cannot tell which keys are missing.
+        bucket.refuse(|request| request.name.contains("tables/").then_some(Refusal::Denied));
+        cli.ok("site adopt cloud --kit DIR/kit");
+        bucket.accept_all();
+        cli.exits(10, "repo verify cloud");
+        cli.exits(1, "status").assert_stdout("holdfast repo verify --kit FILE");
+        cli.ok("repo verify --kit DIR/kit");
+        assert_reads_tiered_file(&cluster);
     });
 }

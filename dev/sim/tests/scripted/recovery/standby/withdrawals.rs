@@ -243,6 +243,26 @@ fn recovery_applies_the_newest_withdrawals_whatever_its_time() {
 }
 
 #[test]
+fn withdrawals_outlast_the_deletion_of_the_newest_backup() {
+    simulate(|| {
+        let primary = Primary::start();
+        let site = Cluster::formed(1).unwrap();
+        let standby = site.cli(1).in_dir(primary.cli.dir());
+        standby.ok(FOLLOW);
+        primary.withdraw();
+        primary.cli.all_ok(&["backup run p", "policy delete p"]);
+        let state = || (publishers(&standby), standby.json("export show data")["read_only"].clone());
+        let withdrawn = (vec!["client honest".to_owned()], json!(true));
+        sleep(Duration::from_secs(15));
+        assert_eq!(state(), withdrawn);
+        primary.cli.all_ok(&["backup delete 2", "repo prune cloud --grace 0s"]);
+        // Time for the standby to look at the commits and the configurations again.
+        sleep(Duration::from_secs(25));
+        assert_eq!(state(), withdrawn, "after the deletion");
+    });
+}
+
+#[test]
 fn user_delays_only_the_upload_of_his_own_withdrawals() {
     simulate(|| {
         let Primary { cluster, cli, bucket } = &Primary::start();

@@ -1,5 +1,7 @@
 //! Prunes, verification and Object Lock beside running backups (docs/protocols/protection-repository.md#mark-and-sweep).
 
+mod locks;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
@@ -70,6 +72,14 @@ impl Fixture {
 
     fn names(&self, prefix: &str) -> BTreeSet<String> {
         self.bucket.objects().contents().into_keys().filter(|name| name.starts_with(prefix)).collect()
+    }
+
+    /// Uploads an object again, later than anything so far: as noise of the same size, or as it is.
+    fn overwrite(&self, name: &str, is_noise: bool) {
+        sleep(Duration::from_secs(2));
+        let bytes = self.bucket.objects().contents()[name].clone();
+        self.bucket.replace(name, if is_noise { bytes.iter().map(|byte| !byte).collect() } else { bytes });
+        sleep(Duration::from_secs(2));
     }
 
     /// Returns the bytes of data objects that were sent since the requests were last taken.
@@ -311,10 +321,10 @@ fn status_says_when_deleting_frees_nothing() {
         let fixture = Fixture::with_garbage(1);
         fixture.bucket.refuse(|request| (request.operation == Operation::Delete).then_some(Refusal::Denied));
         fixture.cli.ok(PRUNE);
-        fixture.cli.run("status").assert_stdout("space_not_freed").assert_stdout("could not delete");
+        fixture.cli.run("status").assert_stdout("deletion_refused").assert_stdout("could not delete");
         fixture.bucket.accept_all();
         fixture.cli.ok(PRUNE);
-        assert!(!fixture.cli.run("status").text().contains("space_not_freed"));
+        assert!(!fixture.cli.run("status").text().contains("could not delete"));
         fixture.bucket.enable_object_lock();
         fixture.cli.exits(0, PRUNE).assert_stdout("this frees nothing until");
         fixture.cli.run("status").assert_stdout("the bucket is versioned");
@@ -322,69 +332,65 @@ fn status_says_when_deleting_frees_nothing() {
 }
 
 #[test]
-fn locks_are_extended_in_the_background_from_a_cursor_and_cover_interrupted_jobs() {
+fn prune_tries_only_once_with_credentials_that_cannot_delete_and_tells_the_admin() {
     simulate(|| {
-        let mut fixture = Fixture::with_garbage(1);
+        let fixture = Fixture::with_garbage(2);
         let webhook = Webhook::subscribe(&fixture.cli, "ops");
-        let released = fixture.names("objects/");
-        fixture.cli.all_ok(&["repo prune cloud", "policy create q --site cloud /outside"]);
-        let interrupted = fixture.interrupt_backup("backup-3");
-        // These put the tables on the second page of a listing.
-        (0..1000).for_each(|number| fixture.bucket.objects().replace(&format!("padding/{number}"), Some("".into())));
-        fixture.bucket.enable_object_lock();
-        fixture.bucket.refuse(|request| {
-            (request.operation == Operation::SetLock && request.name.starts_with("tables/")).then_some(Refusal::Denied)
-        });
-        fixture.cli.ok("backup run q");
-        webhook.wait_for("firing", "locks_not_extended cloud");
-        assert!(fixture.bucket.is_locked(&interrupted) && !fixture.bucket.is_locked("holdfast.json"));
+        fixture.bucket.refuse(|request| (request.operation == Operation::Delete).then_some(Refusal::Denied));
+        fixture.bucket.take_requests();
+        let report = fixture.cli.run_json(PRUNE).assert_code(0).last_row();
+        assert!(report["objects_deferred"].as_u64() > Some(10), "{report}");
+        let deletions =
+            fixture.bucket.take_requests().into_iter().filter(|request| request.operation == Operation::Delete);
+        assert_eq!(deletions.count(), 2, "one of an object, and one that shows that the credentials are the cause");
+        let alert = webhook.wait_for("firing", "deletion_refused cloud").to_string();
+        assert!(alert.contains("MiB") && alert.contains("repo sweep"), "{alert}");
 
-        fixture.restart();
-        eventually("the extension to end", || fixture.bucket.is_locked("holdfast.json"));
-        let is_repeated = |request: &Request| request.operation == Operation::SetLock && request.name == interrupted;
-        assert!(!fixture.bucket.take_requests().iter().any(is_repeated));
-        assert!(!released.iter().any(|name| fixture.bucket.is_locked(name)));
-        webhook.wait_for("resolved", "locks_not_extended cloud");
+        // A store may also protect single objects, in ways that it does not show.
+        let mut protected = None;
+        fixture.bucket.refuse(move |request| {
+            let is_deletion = request.operation == Operation::Delete;
+            (is_deletion && *protected.get_or_insert_with(|| request.name.clone()) == request.name)
+                .then_some(Refusal::Denied)
+        });
+        assert_eq!(fixture.cli.run_json(PRUNE).assert_code(0).last_row()["objects_deferred"], 1);
+        webhook.wait_for("resolved", "deletion_refused cloud");
     });
 }
 
-/// Backs up a new file, and waits until the status says that everything is locked for about `hours` more.
-#[track_caller]
-fn back_up_until_locked_for(fixture: &Fixture, name: &str, hours: i64) {
-    fixture.put(name, 600 * KIB);
-    fixture.cli.ok("backup run p");
-    let wanted = Timestamp::now() + SignedDuration::from_hours(fixture.hours_ahead + hours);
-    let shown = || {
-        let status = fixture.cli.run_json("status").last_row();
-        let until = status["sites"][0]["locked_until"].as_str().map(|time| time.parse::<Timestamp>().unwrap());
-        until.filter(|until| until.duration_since(wanted).abs() < SignedDuration::from_hours(1)).ok_or(status)
-    };
-    let until = patient::wait_for("the locks", Duration::from_mins(2), shown).unwrap();
-    assert!(fixture.bucket.first_expiry("objects/").seconds >= until.as_second(), "{name}");
-}
-
 #[test]
-fn locks_are_extended_and_shown_by_a_default_retention_that_has_been_lowered() {
+fn verification_reads_what_has_been_overwritten_whatever_its_budget() {
     simulate(|| {
-        let mut fixture = Fixture::new();
-        fixture.bucket.set_default_lock(90);
-        back_up_until_locked_for(&fixture, "first", 90 * 24);
-        fixture.bucket.set_default_lock(14);
-        back_up_until_locked_for(&fixture, "second", 14 * 24);
-        // The bootstrap object stays locked for longer than all that follows.
-        fixture.skip_hours(10 * 24);
-        back_up_until_locked_for(&fixture, "third", 14 * 24);
+        let fixture = Fixture::new();
+        let verify = || {
+            let report = fixture.cli.run_json("repo verify cloud --read-data 0%").last_row();
+            ["objects_read", "errors", "unhealed"].map(|count| report[count].as_u64().unwrap())
+        };
+        for name in ["first", "second"] {
+            fixture.put(name, 600 * KIB);
+            fixture.cli.ok("backup run p");
+        }
+        let objects = Vec::from_iter(fixture.names("objects/"));
+        // A later commit does not hide it.
+        fixture.overwrite(&objects[1], true);
+        fixture.cli.ok("backup run p");
+        assert_eq!(verify(), [1, 1, 0], "before the first verification");
+        assert_eq!(verify(), [0, 0, 0]);
+        fixture.overwrite(&objects[0], false);
+        assert_eq!([verify(), verify()], [[1, 0, 0], [0, 0, 0]], "an intact copy is read once");
+        fixture.overwrite(&objects[0], true);
+        fixture.cli.ok(PRUNE);
+        assert_eq!(verify(), [1, 1, 0], "after its commit has been swept");
+        fixture.overwrite(fixture.names("state/").last().unwrap(), true);
+        assert_eq!(verify(), [0, 1, 0], "metadata");
+        fixture.assert_restores();
 
-        // While no extension succeeds, the one day counts from the last that did.
-        fixture.bucket.refuse(|request| (request.operation == Operation::SetLock).then_some(Refusal::Denied));
-        fixture.bucket.set_default_lock(1);
-        back_up_until_locked_for(&fixture, "fourth", 24);
-        fixture.skip_hours(6);
-        fixture.bucket.set_default_lock(90);
-        back_up_until_locked_for(&fixture, "fifth", 18);
-        fixture.bucket.accept_all();
-        back_up_until_locked_for(&fixture, "sixth", 90 * 24);
-        fixture.cli.run("status").assert_stdout("in compliance mode");
+        fixture.cli.all_ok(&["policy update p --continuous 1s", "backup run p"]);
+        let before = fixture.names("objects/");
+        fixture.put("journaled", KIB);
+        eventually("an interval", || !fixture.names("mirror/journal/").is_empty());
+        fixture.overwrite((&fixture.names("objects/") - &before).first().unwrap(), true);
+        fixture.cli.exits(10, "repo verify cloud").assert_stdout("the journal after backup");
     });
 }
 
