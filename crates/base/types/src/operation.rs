@@ -384,4 +384,12 @@ pub enum Outcome {
     LeaseEpoch(u64),
     /// Where a change log continues.
     ResumedLog(crate::ResumedLog),
+    /// The result of a write at given offsets.
+    Written {
+        /// The file's attributes afterwards.
+        attributes: Attributes,
+        /// The revision of the file's last change before the write, apart from rewrites. A client that knew the file's
+        /// extents at that revision or a later one needs to add only what it has written.
+        previous: crate::Revision,
+    },
 }

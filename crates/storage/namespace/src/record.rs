@@ -1,6 +1,7 @@
 //! Conditional updates of replicated records.
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use types::{Condition, ConditionFault, OperationError, Record, RecordUpdate, RecordWrite};
 
 use crate::error::{Failure, Result};
@@ -10,10 +11,32 @@ use crate::schema::tables::Records;
 use crate::schema::validate::check_record_name;
 use crate::storage::{Read as _, Rows, Transaction};
 
+/// The part of the cluster's format level that the state machine needs.
+#[derive(Serialize, Deserialize)]
+struct FormatLevel {
+    level: u32,
+}
+
+impl Record for FormatLevel {
+    const KIND: &'static str = "format level";
+}
+
+impl Transaction<'_> {
+    /// Returns `false` while a conversion applies the entries that release 0.4.0 has left, whose effect must not change.
+    pub fn has_level_4(&mut self) -> Result<bool> {
+        if let Some(known) = self.has_level_4 {
+            return Ok(known);
+        }
+        let has_level_4 = get::<FormatLevel>(self, "cluster")?.is_none_or(|record| record.level >= 4);
+        Ok(*self.has_level_4.insert(has_level_4))
+    }
+}
+
 /// Applies one write. If it is rejected, the caller rolls back the earlier writes of the update.
 pub fn write(tx: &mut Transaction<'_>, write: &RecordWrite) -> Result<(), Failure> {
     check_record_name(&write.kind).and(check_record_name(&write.name))?;
     tx.budget.charge(1);
+    tx.has_level_4 = None;
     let key = RecordKey { kind: write.kind.clone(), name: write.name.clone() };
     let current = tx.row::<Records>(&key)?;
     if let Some(fault) = violation(write.condition, current.as_ref()) {

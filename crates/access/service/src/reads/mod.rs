@@ -144,6 +144,7 @@ fn inode(
         }
         inode.xattrs = xattrs.into_iter().map(Into::into).collect();
         inode.more_xattrs = more;
+        inode.extent_count = view.extent_count(lin)?;
         inode.last_access = view.last_access(lin)?.map(Into::into);
     }
     match file.content {

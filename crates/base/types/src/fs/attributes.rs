@@ -7,7 +7,7 @@ use thiserror::Error;
 
 use crate::{Lin, Revision, Timestamp};
 
-/// Files of up to this many bytes are reported as fully allocated, which saves a scan of their extents.
+/// Files of up to this many bytes are reported as fully allocated, so that programs do not search them for holes.
 pub const SPARSE_SIZE_MIN: u64 = 64 << 10;
 
 /// Returns a mode without the set-user-ID and set-group-ID bits. `S_ISGID` means set-group-ID only together with `S_IXGRP`.
@@ -92,8 +92,8 @@ pub struct Attributes {
     pub nlink: u32,
     /// The file length in bytes, a symbolic link's target length, or a directory's entry count; 0 for special files.
     pub size: u64,
-    /// An upper bound on the bytes of `size` that are not holes (`st_blocks`). Reads report holes in files above
-    /// [`SPARSE_SIZE_MIN`]; the result of a change always repeats `size`.
+    /// An upper bound on the bytes of `size` that are not holes (`st_blocks`). It is `size` for a file of up to
+    /// [`SPARSE_SIZE_MIN`] bytes, and wherever the holes are unknown.
     pub allocated: u64,
     /// The access time. Only clients set it; reads do not update it.
     pub atime: Timestamp,

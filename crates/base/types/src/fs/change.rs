@@ -51,7 +51,7 @@ pub enum Change {
     /// Removes an extended attribute. Returns [`crate::Outcome::Done`].
     RemoveXattr { lin: Lin, name: Bytes },
     /// Replaces ranges of a file by published extents, or its whole content by inline bytes. Returns
-    /// [`crate::Outcome::Inode`].
+    /// [`crate::Outcome::Written`] if it has replaced ranges, and otherwise [`crate::Outcome::Inode`].
     Write {
         /// The file.
         lin: Lin,
@@ -145,7 +145,7 @@ pub enum Change {
         mtime: Option<Timestamp>,
     },
     /// Writes a few bytes without a block. They are stored as tails, or in the inode if the whole file fits there.
-    /// Rejected if the file's tails would exceed [`crate::FILE_TAILS_LENGTH_MAX`]. Returns [`crate::Outcome::Inode`].
+    /// Rejected if the file's tails would exceed [`crate::FILE_TAILS_LENGTH_MAX`]. Returns [`crate::Outcome::Written`].
     Patch {
         /// The file.
         lin: Lin,

@@ -12,6 +12,9 @@ impl TryFrom<Outcome> for v1::Outcome {
         let kind = match outcome {
             Outcome::Done => Kind::Done(v1::Empty {}),
             Outcome::Inode(attributes) => Kind::Inode(attributes.into()),
+            Outcome::Written { attributes, previous } => {
+                Kind::Written(v1::Written { attributes: Some(attributes.into()), previous: previous.0 })
+            }
             Outcome::Snapshot(snapshot) => Kind::Snapshot(snapshot.into()),
             Outcome::Remaining(rows) => Kind::Remaining(rows),
             Outcome::Lin(lin) => Kind::Lin(lin.0),
@@ -38,6 +41,10 @@ impl TryFrom<v1::Outcome> for Outcome {
         Ok(match required("outcome", outcome.outcome)? {
             Kind::Done(v1::Empty {}) => Self::Done,
             Kind::Inode(attributes) => Self::Inode(attributes.try_into()?),
+            Kind::Written(v1::Written { attributes, previous }) => Self::Written {
+                attributes: required("attributes", attributes)?.try_into()?,
+                previous: types::Revision(previous),
+            },
             Kind::Snapshot(snapshot) => Self::Snapshot(snapshot.try_into()?),
             Kind::Remaining(rows) => Self::Remaining(rows),
             Kind::Lin(lin) => Self::Lin(Lin(lin)),

@@ -189,7 +189,8 @@ fn invalid_message_names_its_field() {
 
 #[test]
 fn change_results_round_trip() {
-    for outcome in [Outcome::Done, Outcome::Inode(attributes()), Outcome::Remaining(4)] {
+    let written = Outcome::Written { attributes: attributes(), previous: Revision(3) };
+    for outcome in [Outcome::Done, Outcome::Inode(attributes()), written, Outcome::Remaining(4)] {
         let message = v1::ChangeResult::from(Ok(outcome.clone()));
         assert_eq!(Result::<Outcome, Failure>::try_from(message).unwrap(), Ok(outcome));
     }

@@ -8,7 +8,8 @@ use std::iter::once;
 use bytes::Bytes;
 use runtime::blocking_unless;
 use types::{
-    AttributeChanges, Attributes, Change, Content, FileExtent, INLINE_LENGTH_MAX, Lin, NewExtent, Tail, Timestamp,
+    AttributeChanges, Attributes, Change, Content, FileExtent, INLINE_LENGTH_MAX, Lin, NewExtent, Outcome, Revision,
+    Tail, Timestamp,
 };
 use wire::{ErrorCode, Failure};
 
@@ -70,6 +71,8 @@ pub struct Published {
     pub attributes: Attributes,
     /// See [`StagedUpdate::extents`].
     pub extents: Vec<FileExtent>,
+    /// The revision of the file's last change before the update, apart from rewrites, if the cluster has reported it.
+    pub previous: Option<Revision>,
 }
 
 /// Whether the boundaries of an update's chunks are known already.
@@ -133,6 +136,15 @@ impl StagedUpdate {
                 new_extents(blocks, layout).into_iter().map(|new| FileExtent::Block(new.extent)).collect()
             }
         }
+    }
+
+    /// Describes the effect of the update, given the outcome of its last change.
+    ///
+    /// # Errors
+    /// The outcome has no attributes.
+    pub fn published(&self, outcome: Outcome) -> Result<Published> {
+        let previous = if let Outcome::Written { previous, .. } = outcome { Some(previous) } else { None };
+        Ok(Published { attributes: attributes_of(WRITE, outcome)?, extents: self.extents(), previous })
     }
 
     /// Returns the update that it publishes.
@@ -289,8 +301,7 @@ impl Session {
             }
             let outcomes: Result<Vec<_>, _> = results.into_iter().collect();
             let last = outcomes.map_err(|failure| ClientError::rejected(WRITE, failure))?.pop();
-            let attributes = attributes_of(WRITE, last.ok_or(ClientError::missing(WRITE, "inode"))?)?;
-            return Ok(Published { attributes, extents: staged.extents() });
+            return staged.published(last.ok_or(ClientError::missing(WRITE, "inode"))?);
         }
     }
 }

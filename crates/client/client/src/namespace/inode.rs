@@ -18,6 +18,8 @@ pub struct Inode {
     pub xattrs: Vec<(Bytes, Bytes)>,
     /// When the file was last read through a mount or gateway, accurate to an hour. Fetched with the extended attributes.
     pub last_access: Option<Timestamp>,
+    /// The number of a regular file's extents, including tails, if its inode counts them. Fetched with the extended attributes.
+    pub extent_count: Option<u64>,
     /// The content of a regular file, if requested.
     pub content: Option<StoredContent>,
 }
@@ -103,6 +105,7 @@ pub fn described(result: v1::DescribeResult) -> Result<Result<Described, Failure
         device: inode.device.map(Into::into),
         xattrs: inode.xattrs.into_iter().map(Into::into).collect(),
         last_access: inode.last_access.map(|time| Timestamp { seconds: time.seconds, nanoseconds: 0 }),
+        extent_count: inode.extent_count,
         content: inode.content.map(content).transpose()?,
     };
     Ok(Ok(Described { inode, more_xattrs }))

@@ -302,7 +302,9 @@ impl Session {
 
 /// Returns the attributes in the outcome of a change that creates or modifies an inode.
 pub fn attributes_of(action: &'static str, outcome: Outcome) -> Result<Attributes> {
-    let Outcome::Inode(attributes) = outcome else { return Err(ClientError::missing(action, "inode")) };
+    let (Outcome::Inode(attributes) | Outcome::Written { attributes, .. }) = outcome else {
+        return Err(ClientError::missing(action, "inode"));
+    };
     Ok(attributes)
 }
 

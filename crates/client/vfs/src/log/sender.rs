@@ -154,9 +154,9 @@ impl Sender {
                 }
                 (Body::Write(update), None) => vfs.fragments.record(update, record.requester.as_ref(), vfs.clock.now()),
                 (Body::Write(_), Some(report)) => {
-                    if let (Outcome::Inode(attributes), Some(staged)) = (outcome, staged) {
+                    if let Some(Ok(published)) = staged.map(|staged| staged.published(outcome)) {
                         // The batch stops waiting during an outage.
-                        let _ = report.send(Published { attributes, extents: staged.extents() });
+                        let _ = report.send(published);
                     }
                 }
             }

@@ -8,7 +8,7 @@ use crate::fs::tails::ROW_LENGTH_MAX;
 use crate::fs::truncate::Truncations;
 use crate::schema::family::Family;
 use crate::schema::keys::{ContentKey, Key as _, KeyRange};
-use crate::schema::rows::{Body, ExtentRow, end_of};
+use crate::schema::rows::{Allocation, Body, ExtentRow, end_of};
 use crate::schema::tables::{Extents, Inodes, Orphans, TailLengths};
 use crate::storage::{Read as _, ReadPoint, Rows, Version, count, version, versions};
 
@@ -20,13 +20,21 @@ struct ContentState {
     inode: Option<Version<Inodes>>,
     /// The total length of the tails so far.
     tail_length: u64,
+    /// The totals of the extents so far.
+    allocation: Allocation,
 }
 
 impl ContentState {
     fn of(rows: &dyn Rows, content: ContentKey) -> Result<Self> {
         let inode = version::<Inodes>(rows, ReadPoint::Head, &content.lin)?;
         let inode = inode.filter(|inode| inode.row.body == Body::Extents(content.since));
-        Ok(Self { content, truncations: Truncations::of(rows, content)?, inode, tail_length: 0 })
+        Ok(Self {
+            content,
+            truncations: Truncations::of(rows, content)?,
+            inode,
+            tail_length: 0,
+            allocation: Allocation::default(),
+        })
     }
 }
 
@@ -39,7 +47,7 @@ impl Checker<'_> {
             let bytes = key.encode();
             let end = end_of(key.offset, &extent.row);
             if let Some((finished, _)) = before.take_if(|(state, _)| state.content != key.content) {
-                self.tail_length(&finished)?;
+                self.totals(&finished)?;
             }
             let (mut state, reached) = match before {
                 Some(before) => before,
@@ -48,6 +56,7 @@ impl Checker<'_> {
             if let ExtentRow::Tail(_) = extent.row {
                 state.tail_length += extent.row.length();
             }
+            state.allocation.add(&extent.row);
             match &state.inode {
                 _ if state.truncations.death(key.offset, extent.revision).is_some() => {}
                 Some(inode) => {
@@ -64,7 +73,7 @@ impl Checker<'_> {
             before = Some((state, end));
         }
         if let Some((finished, _)) = before {
-            self.tail_length(&finished)?;
+            self.totals(&finished)?;
         }
         self.tail_lengths_have_extents()?;
         let orphans = count(self.rows.all::<Orphans>())?;
@@ -72,7 +81,12 @@ impl Checker<'_> {
         Ok(())
     }
 
-    fn tail_length(&mut self, state: &ContentState) -> Result<()> {
+    fn totals(&mut self, state: &ContentState) -> Result<()> {
+        let found = state.allocation;
+        if let Some(counted) = state.inode.as_ref().and_then(|inode| inode.row.allocation) {
+            let is_covered = counted.bytes >= found.bytes && counted.extents >= found.extents;
+            self.expect(is_covered, Family::Inode, &state.content.lin.encode(), "allocation is less than the extents");
+        }
         let counted = self.rows.row::<TailLengths>(&state.content)?.unwrap_or(0);
         if counted != state.tail_length {
             let reason = format!("found {} bytes of tails, counter says {counted}", state.tail_length);

@@ -202,6 +202,7 @@ impl Transaction<'_> {
             self.set_tail_length(key.content, self.tail_length(key.content)? + row.length());
         }
         *self.added_extents.entry(key.content.lin).or_default() += 1;
+        self.growth.entry(key.content).or_default().added.add(&row);
         self.put_version::<Extents>(&key, row)
     }
 
@@ -210,6 +211,7 @@ impl Transaction<'_> {
         if let ExtentRow::Tail(_) = row {
             self.set_tail_length(key.content, self.tail_length(key.content)?.saturating_sub(row.length()));
         }
+        self.growth.entry(key.content).or_default().dropped.add(row);
         if death == self.revision() {
             *self.added_extents.entry(key.content.lin).or_default() -= 1;
         }

@@ -76,6 +76,8 @@ impl Transaction<'_> {
     fn write_inode(&mut self, mut inode: Inode, flags: ChangeFlags) -> Result<Attributes> {
         inode.row.changed = self.index_change(inode.lin, inode.row.changed, flags)?;
         inode.row.extents += self.added_extents.remove(&inode.lin).unwrap_or(0);
+        let is_new = inode.row.generation() != inode.generation;
+        self.count_allocation(inode.lin, &mut inode.row, is_new)?;
         let attributes = inode.row.attributes(inode.lin, self.revision());
         let before = inode.charged;
         let now = inode.row.charge();
@@ -89,6 +91,7 @@ impl Transaction<'_> {
     pub fn insert_inode(&mut self, lin: Lin, scope: Option<Lin>, mut row: InodeRow) -> Result<Attributes> {
         row.changed = self.index_new(lin);
         row.extents = self.added_extents.remove(&lin).unwrap_or(0);
+        self.count_allocation(lin, &mut row, true)?;
         self.progress.usage.inodes += 1;
         self.adjust_total_bytes(0, row.charge().bytes);
         self.enter_scope(lin, row.charge(), scope)?;

@@ -10,6 +10,7 @@
 #![deny(clippy::wildcard_enum_match_arm, reason = "this module decides what is committed")]
 
 pub mod access;
+pub mod allocation;
 pub mod clear;
 pub mod clone;
 pub mod create;

@@ -122,6 +122,7 @@ impl Transaction<'_> {
         for (key, extent) in batch.extents.iter().filter(|(_, extent)| extent.revision < death) {
             self.drop_extent(*key, &extent.row, death)?;
         }
+        self.uncount_orphans(content)?;
         match batch.end {
             Some(from) => self.put::<Orphans>(&orphans, &OrphanRow { from }),
             None => self.end_orphans(&orphans),

@@ -28,6 +28,7 @@ pub fn write(
             let content = tx.convert_to_extents(&mut inode)?;
             let end = tx.publish(content, extents)?;
             inode.row.size = inode.row.size.max(end);
+            return save_overwritten(tx, inode, mtime);
         }
         Content::Inline(bytes) => {
             // An empty file has no extents other than orphans, so the first write of a new one needs no scan.
@@ -84,7 +85,14 @@ pub fn patch(
         }
     }
     inode.row.size = inode.row.size.max(end);
-    Ok(Outcome::Inode(tx.save_written(inode, mtime)?))
+    save_overwritten(tx, inode, mtime)
+}
+
+/// Saves a file of which ranges have been written, and tells the writer which revision that was based on.
+fn save_overwritten(tx: &mut Transaction<'_>, inode: Inode, mtime: Option<Timestamp>) -> Result<Outcome, Failure> {
+    let previous = inode.row.rewritten_from.unwrap_or(inode.attributes().revision);
+    let attributes = tx.save_written(inode, mtime)?;
+    Ok(if tx.has_level_4()? { Outcome::Written { attributes, previous } } else { Outcome::Inode(attributes) })
 }
 
 /// Validates the pieces of a patch and returns the end offset of the last.

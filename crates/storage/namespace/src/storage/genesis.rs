@@ -51,6 +51,7 @@ pub const fn root() -> InodeRow {
         xattrs: 0,
         xattrs_length: 0,
         extents: 0,
+        allocation: None,
         rewritten_from: None,
         final_permissions: None,
         locked: Revision(0),

@@ -14,6 +14,8 @@ pub struct Inode {
     pub row: InodeRow,
     /// The quota charge when the inode was loaded.
     pub charged: Charge,
+    /// The content generation when the inode was loaded, to which its allocation refers.
+    pub generation: Option<Revision>,
     /// The revision that wrote the loaded row.
     revision: Revision,
 }
@@ -27,7 +29,7 @@ impl Inode {
 impl Transaction<'_> {
     pub fn inode(&self, lin: Lin) -> Result<Inode, Failure> {
         let Stamped { revision, row } = tree::inode(self, ReadPoint::Head, lin)?;
-        Ok(Inode { lin, charged: row.charge(), row, revision })
+        Ok(Inode { lin, charged: row.charge(), generation: row.generation(), row, revision })
     }
 
     pub fn directory(&self, lin: Lin) -> Result<Inode, Failure> {

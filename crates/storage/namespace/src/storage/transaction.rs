@@ -82,6 +82,10 @@ pub struct Transaction<'a> {
     pub released: BTreeMap<MappingKey, BlockExtentRow>,
     /// By file, the extents that the operation has added less those that it has dropped, until it saves the inode.
     pub added_extents: BTreeMap<Lin, i64>,
+    /// What the operation has added to and dropped from each content generation, until it saves the inode.
+    pub growth: BTreeMap<crate::schema::keys::ContentKey, crate::fs::allocation::Growth>,
+    /// Whether the cluster has reached format level 4, if known. Every new file and every write asks.
+    pub has_level_4: Option<bool>,
     /// The blocks that the operation publishes without replicas; see [`types::Import`].
     pub imported: BTreeMap<types::BlockId, crate::blocks::location::Imported>,
     /// The session that issued the operation; `None` for internal operations.
@@ -131,6 +135,8 @@ impl<'a> Transaction<'a> {
             last_results,
             released: BTreeMap::new(),
             added_extents: BTreeMap::new(),
+            growth: BTreeMap::new(),
+            has_level_4: None,
             imported: BTreeMap::new(),
             caller: None,
             caller_uid: None,
@@ -174,6 +180,7 @@ impl<'a> Transaction<'a> {
         self.client_time = None;
         self.precondition = None;
         self.added_extents.clear();
+        self.growth.clear();
         self.imported.clear();
         self.budget.begin();
         self.progress.revision = self.progress.revision.next();
@@ -223,6 +230,8 @@ impl<'a> Transaction<'a> {
         self.opened_sessions = 0;
         self.released.clear();
         self.added_extents.clear();
+        self.growth.clear();
+        self.has_level_4 = None;
         self.accounts.clear();
     }
 

@@ -20,7 +20,7 @@ use crate::storage::{KeyAndVersion, Read as _, ReadPoint, Rows, tree, version, v
 const TAILS_LENGTH_MAX: usize = 1 << 20;
 /// Maximum rows scanned per page, including orphans.
 const SEARCHED_MAX: usize = 65_536;
-/// Extents scanned for the allocated size. The rest of the file counts as data.
+/// Extents scanned for the allocated size of a file whose inode does not count it. The rest of the file counts as data.
 const STAT_EXTENTS_MAX: usize = 64;
 
 /// A directory entry.
@@ -97,11 +97,14 @@ impl View {
         Ok(version.row.attributes(lin, version.revision))
     }
 
-    /// Like [`Self::attributes`], but subtracts the holes among a file's first extents from its allocated size.
+    /// Like [`Self::attributes`], but also looks for holes if the inode does not count its allocated bytes.
     pub fn stat(&self, lin: Lin) -> Result<Attributes, Failure> {
-        let File { mut attributes, content, .. } = self.file(lin)?;
-        match content {
-            _ if attributes.size <= SPARSE_SIZE_MIN => {}
+        let Stamped { revision, row } = tree::inode(&*self.rows, self.point, lin)?;
+        let mut attributes = row.attributes(lin, revision);
+        if attributes.size <= SPARSE_SIZE_MIN || row.allocation.is_some() {
+            return Ok(attributes);
+        }
+        match StoredContent::from(row.body) {
             StoredContent::Inline(bytes) => attributes.allocated = bytes.len() as u64,
             StoredContent::Extents => {
                 let page = self.list_extents(lin, 0, STAT_EXTENTS_MAX)?;
@@ -111,6 +114,12 @@ impl View {
             _ => {}
         }
         Ok(attributes)
+    }
+
+    /// Returns the number of a file's extents, including tails, if its inode counts them. Shortly after a large truncation, it
+    /// includes some that are gone.
+    pub fn extent_count(&self, lin: Lin) -> Result<Option<u64>, Failure> {
+        Ok(tree::inode(&*self.rows, self.point, lin)?.row.allocation.map(|allocation| allocation.extents))
     }
 
     /// Returns when a file was last read, accurate to an hour, or `None` if no client has reported a read.

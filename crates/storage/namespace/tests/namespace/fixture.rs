@@ -231,8 +231,19 @@ pub fn name(text: &str) -> Name {
 
 pub fn attributes(result: OperationResult) -> Attributes {
     match result {
-        Ok(Outcome::Inode(attributes)) => attributes,
+        Ok(Outcome::Inode(attributes) | Outcome::Written { attributes, .. }) => attributes,
         other => panic!("{other:?}"),
+    }
+}
+
+/// Removes from a result what the model does not predict: the previous revision, and the allocated bytes, which depend on
+/// when orphans are dropped. The consistency check finds too low a count.
+pub fn as_modelled(result: &OperationResult) -> OperationResult {
+    match result {
+        Ok(Outcome::Inode(attributes) | Outcome::Written { attributes, .. }) => {
+            Ok(Outcome::Inode(Attributes { allocated: attributes.size, ..attributes.clone() }))
+        }
+        other => other.clone(),
     }
 }
 

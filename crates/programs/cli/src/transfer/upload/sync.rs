@@ -467,8 +467,15 @@ async fn list(client: &Client, visit: &Visit) -> Result<Listing, ClientError> {
                 continue;
             };
             let target = Bytes::new();
-            let inode =
-                Inode { attributes, target, device: None, xattrs: Vec::new(), last_access: None, content: None };
+            let inode = Inode {
+                attributes,
+                target,
+                device: None,
+                xattrs: Vec::new(),
+                last_access: None,
+                extent_count: None,
+                content: None,
+            };
             listing.insert(entry.name, inode);
         }
         let (names, lins): (Vec<_>, Vec<_>) = incomplete.into_iter().unzip();

@@ -122,6 +122,18 @@ pub struct InodeRow {
     /// The names that a directory has lost last.
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
     pub removed_names: RemovedNames,
+    /// What the extents of a file cover. `None` if it has no extent map, or one from before format level 4.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub allocation: Option<Allocation>,
+}
+
+/// Totals over the head extents of a content generation, including its tails and the orphans that are not dropped yet.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Allocation {
+    /// The sum of their lengths.
+    pub bytes: u64,
+    /// Their number.
+    pub extents: u64,
 }
 
 /// The permissions that an inode had when it lost its last name.
@@ -157,6 +169,11 @@ pub enum Body {
 }
 
 impl InodeRow {
+    /// Returns the revision that started the file's content generation, if it has an extent map.
+    pub const fn generation(&self) -> Option<Revision> {
+        if let Body::Extents(since) = self.body { Some(since) } else { None }
+    }
+
     /// Returns the inode's contribution to usage.
     pub const fn charge(&self) -> Charge {
         let data = if matches!(self.kind, FileKind::File) { self.size } else { 0 };
@@ -178,7 +195,11 @@ impl InodeRow {
     /// Returns the attributes of the version that `revision` wrote.
     pub const fn attributes(&self, lin: Lin, revision: Revision) -> Attributes {
         let Self { kind, mode, uid, gid, nlink, size, atime, mtime, ctime, xattrs, .. } = *self;
-        Attributes { lin, kind, mode, uid, gid, nlink, size, allocated: size, atime, mtime, ctime, revision, xattrs }
+        let allocated = match self.allocation {
+            Some(Allocation { bytes, .. }) if size > types::SPARSE_SIZE_MIN && bytes < size => bytes,
+            _ => size,
+        };
+        Attributes { lin, kind, mode, uid, gid, nlink, size, allocated, atime, mtime, ctime, revision, xattrs }
     }
 }
 

@@ -1,5 +1,6 @@
 //! File data: extents, tails, patches and clones.
 
+mod allocation;
 mod clones;
 mod holes;
 mod patches;

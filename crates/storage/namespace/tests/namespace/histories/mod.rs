@@ -167,7 +167,7 @@ impl History {
         }
         self.model.author.clone_from(&request.author);
         let expected = self.model.request(request.key, &request.operation);
-        assert_eq!(*result, expected, "store and model disagree on {request:#?}");
+        assert_eq!(crate::fixture::as_modelled(result), expected, "store and model disagree on {request:#?}");
     }
 
     /// Returns whether the store accepted a rewrite's precondition. It must report a conflict if the bytes changed, and

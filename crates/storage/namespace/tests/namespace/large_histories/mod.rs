@@ -196,7 +196,7 @@ impl History {
             }
         }
         let expected = self.model.request(request.key, &request.operation);
-        assert_eq!(*result, expected, "store and model disagree on {}", summary(request));
+        assert_eq!(crate::fixture::as_modelled(result), expected, "store and model disagree on {}", summary(request));
     }
 
     /// Returns a coverage label if the store may reject this otherwise valid change.

@@ -156,8 +156,9 @@ pub async fn stat(arguments: StatArguments, invocation: &mut Invocation) -> Resu
         let found = client.resolve(&path, LastLink::Keep, snapshot).await?;
         let inode = client.describe(found.lin, Parts { xattrs: true, content: false }, snapshot).await?;
         prefetch(&client, &[inode.attributes.uid], &[inode.attributes.gid]).await;
-        let mut lines = stat_lines(&path, &inode);
-        let mut value = stat_value(&path, &inode);
+        let extents = count_extents(&client, &inode, snapshot).await?;
+        let mut lines = stat_lines(&path, &inode, extents);
+        let mut value = stat_value(&path, &inode, extents);
         let tiering = client.file_tiering(found.lin, snapshot).await?;
         if tiering.tiered_bytes > 0 {
             lines.push(format!("tiered  {}, read from a site on demand", text::bytes(tiering.tiered_bytes)));
@@ -178,10 +179,37 @@ pub async fn stat(arguments: StatArguments, invocation: &mut Invocation) -> Resu
     .await
 }
 
-fn stat_value(path: &FilePath, inode: &Inode) -> Value {
+/// Returns the number of a regular file's extents. They are listed only if its inode does not count them.
+async fn count_extents(
+    client: &Client,
+    inode: &Inode,
+    snapshot: Option<SnapshotId>,
+) -> Result<Option<u64>> {
+    if inode.attributes.kind != FileKind::File || inode.extent_count.is_some() {
+        return Ok(inode.extent_count);
+    }
+    let mut count = 0;
+    let mut next = Some(0);
+    while let Some(offset) = next {
+        let page = match client.list_extents(inode.attributes.lin, offset, snapshot).await {
+            // Extents include data, so listing them needs the permission to read.
+            Err(error) if error.kind() == ErrorKind::Denied => return Ok(None),
+            page => page?,
+        };
+        count += page.extents.len() as u64;
+        next = page.next_offset.filter(|next| *next > offset);
+    }
+    Ok(Some(count))
+}
+
+fn stat_value(path: &FilePath, inode: &Inode, extents: Option<u64>) -> Value {
     let xattr = |(name, value): &(bytes::Bytes, bytes::Bytes)| json!({ "name": text::name(name), "value_base64": BASE64_STANDARD.encode(value) });
     let target = (inode.attributes.kind == FileKind::Symlink).then_some(&inode.target[..]);
     let mut fields = vec![("xattrs", inode.xattrs.iter().map(xattr).collect::<Value>())];
+    fields.extend(
+        (inode.attributes.kind == FileKind::File).then(|| ("allocated_bytes", inode.attributes.allocated.into())),
+    );
+    fields.extend(extents.map(|count| ("extents", count.into())));
     fields.extend(inode.last_access.map(|time| ("last_read", text::exact_time(time).into())));
     text::merged(file_value(path.as_bytes(), &inode.attributes, target, inode.device), Value::from_iter(fields))
 }
@@ -192,7 +220,7 @@ fn owner(FileOwner { uid, gid }: FileOwner) -> String {
     if names == ids { ids } else { format!("{names} ({ids})") }
 }
 
-fn stat_lines(path: &FilePath, inode: &Inode) -> Vec<String> {
+fn stat_lines(path: &FilePath, inode: &Inode, extents: Option<u64>) -> Vec<String> {
     let attributes = &inode.attributes;
     let mut lines = vec![
         format!("path    {path}"),
@@ -202,10 +230,16 @@ fn stat_lines(path: &FilePath, inode: &Inode) -> Vec<String> {
         format!("mode    {:04o} ({})", attributes.mode, text::mode(attributes)),
         format!("owner   {}", owner(attributes.owner())),
         format!("size    {} bytes", attributes.size),
+    ];
+    lines.extend(
+        (attributes.kind == FileKind::File).then(|| format!("space   {} bytes allocated", attributes.allocated)),
+    );
+    lines.extend(extents.map(|count| format!("extents {count}")));
+    lines.extend([
         format!("access  {}", text::exact_time(attributes.atime)),
         format!("modify  {}", text::exact_time(attributes.mtime)),
         format!("change  {}", text::exact_time(attributes.ctime)),
-    ];
+    ]);
     lines.extend(inode.last_access.map(|time| format!("read    {}", text::time(time))));
     if attributes.kind == FileKind::Symlink {
         lines.push(format!("target  {}", inode.target.escape_ascii()));

@@ -18,7 +18,11 @@ impl Tree {
         let lins = view.lins(None, usize::MAX).unwrap();
         let tree = Self(lins.into_iter().map(|lin| (lin, Arc::new(read_inode(view, lin)))).collect());
         for &lin in tree.0.keys() {
-            assert_eq!(view.attributes(lin).unwrap(), tree.attributes(lin).unwrap(), "attributes of {lin}");
+            let found = view.attributes(lin).unwrap();
+            let data = tree.0[&lin].bytes.iter().flatten().count() as u64;
+            assert!((data..=found.size).contains(&found.allocated), "{lin} has {data} bytes of data: {found:?}");
+            let found = types::Attributes { allocated: found.size, ..found };
+            assert_eq!(found, tree.attributes(lin).unwrap(), "attributes of {lin}");
             let links: BTreeSet<(Lin, Name)> = view.links(lin).unwrap().into_iter().collect();
             assert_eq!(links, tree.links(lin), "links of {lin}");
         }
