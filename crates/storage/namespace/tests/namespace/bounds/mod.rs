@@ -3,5 +3,6 @@
 pub mod budget;
 mod costs;
 mod depths;
+mod histories;
 mod limits;
 mod scale;
