@@ -1,10 +1,16 @@
-//! Snapshot reads are served by any node.
+//! Snapshot reads are served by any node, at a cost that does not depend on the number of snapshots.
 
 use std::pin::pin;
+use std::time::Duration;
 
+use futures::future::try_join_all;
 use rollback::TreeCopy;
-use types::{Change, Create, Name};
+use runtime::{Clock, Tasks};
+use rustix::io::Errno;
+use types::{Change, Create, Lin, Name};
+use vfs::{DirectoryReader, FrontEnd, Node, Vfs};
 
+use super::attribution::{Office, name, user};
 use crate::harness::{Daemons, content, find, get_at, new_file, put, remove, simulate, small};
 use crate::lifecycle::shutdown::{large_batch, wait_for_request};
 use crate::proxy::Proxy;
@@ -100,5 +106,99 @@ fn lagging_node_serves_snapshot_after_catching_up() {
         }
         proxies[behind].release();
         assert_eq!(reading.await.unwrap(), b"a few bytes");
+    });
+}
+
+/// Returns the rows that a node has read so far.
+async fn rows_read(daemons: &Daemons) -> u64 {
+    // The metric is sampled in the background.
+    Clock::real().sleep(Duration::from_secs(6)).await;
+    let metrics = daemons.metrics(0).await.unwrap();
+    let is_wanted = |line: &&str| {
+        let table = line.strip_prefix("holdfast_state_rows_read_total{table=\"");
+        table.is_some_and(|table| ["snapshot", "inode", "dentry"].iter().any(|wanted| table.starts_with(wanted)))
+    };
+    metrics.lines().filter(is_wanted).map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
+}
+
+async fn find_file(vfs: &Vfs, list: Node, snapshot: &str) -> vfs::Result<vfs::Stat> {
+    let version = vfs.lookup(list, &name(snapshot)).await?.node;
+    vfs.lookup(version, &name("file")).await
+}
+
+/// Lists the snapshots and looks for a file in each, as Previous Versions does. Returns the rows that the node has read.
+async fn previous_versions(snapshots: usize) -> u64 {
+    // One request at a time would exceed the virtual time of a test.
+    const AT_ONCE: usize = 8;
+    let office = Box::pin(Office::new()).await;
+    let session = office.admin.open_session("admin").await.unwrap();
+    session.create_small_files(vec![small("file", b"a few bytes")]).await.unwrap();
+    let names: Vec<String> = (0..snapshots).map(|number| format!("hour-{number:04}")).collect();
+    for chunk in names.chunks(AT_ONCE) {
+        try_join_all(chunk.iter().map(|name| office.admin.create_snapshot(name))).await.unwrap();
+    }
+    let client = office.daemons.client(0).await;
+    let server = Vfs::new(client, "test".to_owned(), FrontEnd::SmbServer, Clock::real(), Tasks::new("test"));
+    let vfs = Box::pin(server).await.unwrap();
+    let before = rows_read(&office.daemons).await;
+    let browse = async {
+        let list = vfs.lookup(Node::head(Lin::ROOT), &name(".snapshot")).await.unwrap().node;
+        let mut reader = DirectoryReader::new(list);
+        let mut position = 0;
+        for chunk in names.chunks(AT_ONCE) {
+            for expected in chunk {
+                assert_eq!(Box::pin(reader.read(&vfs, position)).await.unwrap()[0].name, name(expected));
+                position += 1;
+            }
+            try_join_all(chunk.iter().map(|snapshot| find_file(&vfs, list, snapshot))).await.unwrap();
+        }
+        assert!(Box::pin(reader.read(&vfs, names.len())).await.unwrap().is_empty());
+    };
+    user(1000).scope(Box::pin(browse)).await;
+    rows_read(&office.daemons).await - before
+}
+
+#[test]
+fn previous_versions_cost_is_linear_in_snapshots() {
+    simulate(async || {
+        let few = Box::pin(previous_versions(50)).await;
+        let many = Box::pin(previous_versions(200)).await;
+        println!("{few} rows, then {many}");
+        assert!(few > 0 && many <= 5 * few, "{few} rows, then {many}");
+    });
+}
+
+#[test]
+#[ignore = "a larger form, which scripts/nightly runs"]
+fn previous_versions_of_a_year_of_hourly_snapshots() {
+    simulate(async || {
+        const HOURS: usize = 365 * 24;
+        let rows = Box::pin(previous_versions(HOURS)).await;
+        println!("{rows} rows");
+        assert!(rows < 100 * HOURS as u64, "{rows} rows");
+    });
+}
+
+#[test]
+fn snapshot_names_are_never_out_of_date() {
+    simulate(async || {
+        let office = Box::pin(Office::new()).await;
+        let vfs = office.mount(office.enrol("host", None).await).await;
+        let find = async |text: &str| {
+            let list = Node { lin: Lin::ROOT, view: vfs::View::SnapshotList };
+            let found = user(1000).scope(vfs.lookup(list, &name(text))).await;
+            found.map(|stat| stat.node.view).map_err(|error| error.0)
+        };
+        let take = async |text: &str| office.admin.create_snapshot(text).await.unwrap().id;
+        let delete = async |snapshot| office.admin.delete_snapshot(snapshot).await.unwrap();
+        let first = take("a").await;
+        assert_eq!(find("b").await, Err(Errno::NOENT));
+        let second = take("b").await;
+        assert_eq!(find("b").await, Ok(vfs::View::Snapshot(second)));
+        delete(second).await;
+        let namesake = take("b").await;
+        assert_eq!(find("b").await, Ok(vfs::View::Snapshot(namesake)));
+        delete(first).await;
+        assert_eq!(find("a").await, Err(Errno::NOENT));
     });
 }
