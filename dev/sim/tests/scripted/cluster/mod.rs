@@ -16,6 +16,7 @@ pub mod format_level;
 mod fsck;
 mod holds;
 mod idle;
+mod large_directories;
 mod links;
 mod membership;
 mod placement;

@@ -124,7 +124,8 @@ fn adding_renaming_and_removing_hard_links_is_linear() {
     assert_linear(|count| {
         let mut fixture = Fixture::new();
         let lin = fixture.file(Lin::ROOT, "file");
-        let directories: Vec<Lin> = (0..count).map(|number| fixture.directory(Lin::ROOT, &number.to_string())).collect();
+        let directories: Vec<Lin> =
+            (0..count).map(|number| fixture.directory(Lin::ROOT, &number.to_string())).collect();
         fixture.snapshot("before");
         let steps: [fn(Lin, Lin) -> Change; 3] = [
             |lin, parent| Change::Link { lin, parent, name: name("link") },
