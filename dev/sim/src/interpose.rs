@@ -34,6 +34,7 @@ const SPLITMIX_INCREMENT: u64 = 0x9e37_79b9_7f4a_7c15;
 thread_local! {
     static IS_ACTIVE: Cell<bool> = const { Cell::new(false) };
     static NOW: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    static SKIPPED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
     static RANDOM_STATE: Cell<u64> = const { Cell::new(0) };
     static RANDOM_BYTES: Cell<usize> = const { Cell::new(0) };
     /// Null, or valid for as long as it is set: see [`Identity::assume`].
@@ -97,6 +98,16 @@ pub(crate) fn now() -> Duration {
     NOW.get()
 }
 
+/// Moves the true time forward, and with it all wall clocks.
+pub(crate) fn skip_true_time(time: Duration) {
+    SKIPPED.set(SKIPPED.get() + time);
+}
+
+/// Returns what a correct wall clock shows, as the time since 1970.
+pub(crate) fn true_time() -> Duration {
+    EPOCH + SKIPPED.get() + NOW.get()
+}
+
 /// Returns whether this thread is running a simulated process.
 pub(crate) fn is_in_process() -> bool {
     !IDENTITY.get().is_null()
@@ -134,7 +145,7 @@ fn virtual_time(clock: clockid_t) -> Option<Duration> {
         libc::CLOCK_REALTIME | libc::CLOCK_REALTIME_COARSE => {
             let offset = with_identity(|identity| identity.clock_offset.load(Ordering::Relaxed)).unwrap_or(0);
             let distance = Duration::from_nanos(offset.unsigned_abs());
-            let exact = EPOCH + NOW.get();
+            let exact = true_time();
             Some(if offset < 0 { exact.saturating_sub(distance) } else { exact + distance })
         }
         _ => None,

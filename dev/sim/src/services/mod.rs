@@ -7,5 +7,4 @@ mod sites;
 
 pub use self::addresses::Kernels;
 pub use self::inbox::Inbox;
-pub(crate) use self::sites::{Gate, Passage};
-pub use self::sites::{SiteFault, SiteProblem, Sites, Store};
+pub use self::sites::{Gate, Passage, SiteFault, SiteProblem, Sites, Store};

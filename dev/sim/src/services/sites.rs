@@ -10,12 +10,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use runtime::{Clock, Seed};
-use site::{Backend, Connector, Listed, Location, Memory, Operation, Put, Reply, SiteError, ThawTier};
-use types::ErrorKind;
+use site::{Backend, Connector, DefaultLock, Listed, Location, Lock, Memory, Operation, Put, Reply, SiteError, ThawTier};
+use types::{ErrorKind, Timestamp};
 
 use super::directory;
-use crate::interpose::EPOCH;
-use crate::{Fault, Run, Trace, World};
+use crate::{Fault, Run, Trace, World, interpose};
 
 /// For each direction.
 const LATENCY_MAX_MILLISECONDS: u64 = 20;
@@ -45,6 +44,9 @@ pub struct Store {
     archived: Mutex<BTreeMap<String, Archive>>,
     /// Whether requests take the least time instead of a random one.
     is_nearby: AtomicBool,
+    /// The retention that new objects get.
+    default_lock: Mutex<Option<DefaultLock>>,
+    locks: Mutex<BTreeMap<String, Lock>>,
 }
 
 /// The state of an object in an offline storage class.
@@ -72,6 +74,27 @@ impl Store {
         for state in self.archived.lock().values_mut().filter(|state| **state == Archive::Thawing) {
             *state = Archive::Thawed;
         }
+    }
+
+    /// Sets the default retention of S3 Object Lock. Existing objects keep their locks.
+    ///
+    /// The bucket keeps no noncurrent versions, so it refuses to delete a locked object instead of hiding it.
+    pub fn set_default_lock(&self, lock: Option<DefaultLock>) {
+        *self.default_lock.lock() = lock;
+    }
+
+    /// Returns the retention of an object, which may have ended.
+    pub fn lock_of(&self, name: &str) -> Option<Lock> {
+        self.locks.lock().get(name).copied()
+    }
+
+    /// Gives an object any retention, even a shorter one.
+    pub fn set_lock(&self, name: &str, lock: Lock) {
+        self.locks.lock().insert(name.to_owned(), lock);
+    }
+
+    fn active_lock(&self, name: &str) -> Option<Lock> {
+        self.lock_of(name).filter(|lock| lock.until > now())
     }
 
     /// Cuts the latency to a millisecond. Nodes poll while they wait, so that saves a test much CPU time.
@@ -148,14 +171,15 @@ impl Sites {
 }
 
 /// Sees the requests of some machines when they reach a bucket, and decides what happens to them.
-pub(crate) trait Gate: Send + Sync {
+pub trait Gate: Send + Sync {
     /// `name` is that of the object, or the prefix of a listing.
     fn pass(&self, url: &str, operation: Operation, name: &str) -> Passage;
 }
 
 /// What a [`Gate`] does with a request.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Passage {
+pub enum Passage {
+    /// The request is served as usual.
     Open,
     /// The request has no effect, and fails with this kind of error.
     Refused(ErrorKind),
@@ -182,7 +206,7 @@ impl Connector for Sites {
 
 impl Sites {
     /// Returns a connector to these sites for [`World::provide`], whose requests pass through `gate`.
-    pub(crate) fn behind(&self, gate: Arc<dyn Gate>) -> Arc<dyn Connector> {
+    pub fn behind(&self, gate: Arc<dyn Gate>) -> Arc<dyn Connector> {
         Arc::new(GatedSites { sites: self.clone(), gate })
     }
 
@@ -233,14 +257,12 @@ impl Connection {
             Passage::Refused(kind) => kind,
             Passage::LostReply => request.await.map(|_| ErrorKind::Unavailable)?,
         };
-        let reason = "injected fault".to_owned();
-        Err(SiteError::Request {
-            site: self.url.clone(),
-            name: name.to_owned(),
-            operation,
-            kind,
-            reason: Box::new(reason.into()),
-        })
+        Err(self.refusal(operation, name, kind, "injected fault"))
+    }
+
+    fn refusal(&self, operation: Operation, name: &str, kind: ErrorKind, reason: &str) -> SiteError {
+        let reason = Box::new(reason.to_owned().into());
+        SiteError::Request { site: self.url.clone(), name: name.to_owned(), operation, kind, reason }
     }
 
     async fn travel(&self) {
@@ -288,9 +310,40 @@ impl Connection {
         let put = self.backend.put_new(name, bytes).await?;
         if put == Put::Created {
             self.store.archived.lock().remove(name);
-            self.store.times.lock().insert(name.to_owned(), seconds(self.shared.trace.now()));
+            self.store.times.lock().insert(name.to_owned(), now().seconds);
+            if let Some(DefaultLock { mode, period }) = *self.store.default_lock.lock() {
+                self.store.set_lock(name, Lock { mode, until: now().plus(period) });
+            }
         }
         Ok(put)
+    }
+
+    async fn delete_unlocked(&self, name: &str) -> Result<(), SiteError> {
+        if self.store.active_lock(name).is_some() {
+            return Err(self.refusal(Operation::Delete, name, ErrorKind::Denied, "the object is locked"));
+        }
+        self.store.locks.lock().remove(name);
+        self.backend.delete(name).await
+    }
+
+    async fn strengthen_lock(&self, name: &str, lock: Lock) -> Result<(), SiteError> {
+        self.backend.size(name).await?;
+        if self.store.active_lock(name).is_some_and(|active| lock.until < active.until || lock.mode < active.mode) {
+            return Err(self.refusal(Operation::SetLock, name, ErrorKind::Denied, "the object has a stronger lock"));
+        }
+        self.store.set_lock(name, lock);
+        Ok(())
+    }
+
+    /// As with S3, credentials that may not read a retention see none. A bucket without any costs no request.
+    async fn read_lock<T: Send>(&self, name: &str, lock: Option<T>) -> Result<Option<T>, SiteError> {
+        if lock.is_none() {
+            return Ok(None);
+        }
+        match self.send(Operation::GetLock, name, Box::pin(async { Ok(lock) })).await {
+            Err(SiteError::Request { kind: ErrorKind::Denied, .. }) => Ok(None),
+            result => result,
+        }
     }
 
     async fn list_with_times(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Listed>, SiteError> {
@@ -298,7 +351,7 @@ impl Connection {
         let times = self.store.times.lock();
         for listed in &mut page {
             listed.archived = self.store.archived.lock().contains_key(&listed.name);
-            listed.modified = Some(times.get(&listed.name).copied().unwrap_or(seconds(Duration::ZERO)));
+            listed.modified = Some(times.get(&listed.name).copied().unwrap_or(interpose::EPOCH.as_secs().cast_signed()));
         }
         Ok(page)
     }
@@ -314,9 +367,9 @@ fn garble(seed: &Seed, bytes: &[u8]) -> Bytes {
     wrong.into()
 }
 
-/// Converts virtual time to seconds since 1970, on a clock that never jumps.
-fn seconds(time: Duration) -> i64 {
-    (EPOCH + time).as_secs().cast_signed()
+/// Returns the time of the stores in whole seconds. Their clock is always right.
+fn now() -> Timestamp {
+    Timestamp { seconds: interpose::true_time().as_secs().cast_signed(), nanoseconds: 0 }
 }
 
 impl Backend for Connection {
@@ -356,7 +409,20 @@ impl Backend for Connection {
     }
 
     fn delete<'a>(&'a self, name: &'a str) -> Reply<'a, ()> {
-        self.send(Operation::Delete, name, self.backend.delete(name))
+        self.send(Operation::Delete, name, Box::pin(self.delete_unlocked(name)))
+    }
+
+    fn default_lock(&self) -> Reply<'_, Option<DefaultLock>> {
+        let lock = *self.store.default_lock.lock();
+        Box::pin(self.read_lock("", lock))
+    }
+
+    fn lock_of<'a>(&'a self, name: &'a str) -> Reply<'a, Option<Lock>> {
+        Box::pin(self.read_lock(name, self.store.lock_of(name)))
+    }
+
+    fn set_lock<'a>(&'a self, name: &'a str, lock: Lock) -> Reply<'a, ()> {
+        self.send(Operation::SetLock, name, Box::pin(self.strengthen_lock(name, lock)))
     }
 
     fn overwrite<'a>(&'a self, name: &'a str, bytes: &'static [u8]) -> Reply<'a, ()> {
