@@ -35,6 +35,7 @@ thread_local! {
     static IS_ACTIVE: Cell<bool> = const { Cell::new(false) };
     static NOW: Cell<Duration> = const { Cell::new(Duration::ZERO) };
     static SKIPPED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    static IS_COMPACTING: Cell<bool> = const { Cell::new(false) };
     static RANDOM_STATE: Cell<u64> = const { Cell::new(0) };
     static RANDOM_BYTES: Cell<usize> = const { Cell::new(0) };
     /// Null, or valid for as long as it is set: see [`Identity::assume`].
@@ -61,6 +62,8 @@ pub(crate) struct Identity {
     pub(crate) variables: Vec<(CString, CString)>,
     /// How far the machine's wall clock is ahead, in nanoseconds.
     pub(crate) clock_offset: Arc<AtomicI64>,
+    /// What the machine's monotonic clock has skipped, as far as the process has seen.
+    pub(crate) skipped: Cell<Duration>,
 }
 
 impl Identity {
@@ -86,6 +89,12 @@ impl Identity {
 pub(crate) fn activate(seed: u64) {
     RANDOM_STATE.set(seed);
     IS_ACTIVE.set(true);
+}
+
+/// Lets the databases that are opened from now on compact their tables and rewrite their MANIFEST, as real ones do. Their files
+/// then differ between the runs of a seed.
+pub(crate) fn allow_compaction() {
+    IS_COMPACTING.set(true);
 }
 
 /// Sets the time since the world began.
@@ -140,7 +149,7 @@ fn with_identity<T>(read: impl FnOnce(&Identity) -> T) -> Option<T> {
 fn virtual_time(clock: clockid_t) -> Option<Duration> {
     match clock {
         libc::CLOCK_MONOTONIC | libc::CLOCK_MONOTONIC_COARSE | libc::CLOCK_MONOTONIC_RAW | libc::CLOCK_BOOTTIME => {
-            Some(UPTIME + NOW.get())
+            Some(UPTIME + NOW.get() + with_identity(|identity| identity.skipped.get()).unwrap_or_default())
         }
         libc::CLOCK_REALTIME | libc::CLOCK_REALTIME_COARSE => {
             let offset = with_identity(|identity| identity.clock_offset.load(Ordering::Relaxed)).unwrap_or(0);
@@ -253,7 +262,7 @@ unsafe extern "C" fn __wrap_sched_getaffinity(pid: pid_t, size: usize, set: *mut
 extern "C" fn __wrap_rocksdb_options_create() -> *mut c_void {
     // SAFETY: the function has no preconditions.
     let options = unsafe { __real_rocksdb_options_create() };
-    if IS_ACTIVE.get() {
+    if IS_ACTIVE.get() && !IS_COMPACTING.get() {
         // SAFETY: the options were just created.
         unsafe { rocksdb_options_set_disable_auto_compactions(options, 1) };
     }
@@ -282,7 +291,7 @@ unsafe extern "C" fn __wrap_rocksdb_options_set_atomic_flush(options: *mut c_voi
 /// possibly after the flush has returned.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn __wrap_rocksdb_options_set_max_manifest_file_size(options: *mut c_void, bytes: usize) {
-    if !IS_ACTIVE.get() {
+    if !IS_ACTIVE.get() || IS_COMPACTING.get() {
         // SAFETY: these are the caller's arguments.
         unsafe { __real_rocksdb_options_set_max_manifest_file_size(options, bytes) };
     }

@@ -25,6 +25,7 @@ pub mod services;
 mod trace;
 pub mod workloads;
 mod world;
+mod years;
 
 pub use access::access;
 pub use disk::{Drive, Image, Trouble};
@@ -36,3 +37,4 @@ pub use roles::roles;
 pub use run::{Bug, FAULT_NAMES, Fault, Length, Run, Workload, backups, disks, images, random, streams};
 pub use trace::Trace;
 pub use world::{Failure, Machine, Options, Process, World};
+pub use years::{Life, years};

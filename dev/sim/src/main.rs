@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Parser, ValueEnum};
 use parking_lot::Mutex;
-use sim::{Bug, FAULT_NAMES, Failure, Length, Options, World, scenarios};
+use sim::{Bug, FAULT_NAMES, Failure, Length, Life, Options, World, scenarios};
 
 /// Begins each line of a run's coverage report.
 const COVERAGE: &str = "fired ";
@@ -22,6 +22,8 @@ const CAUSE_LINES: usize = 3;
 const EXIT_USAGE: u8 = 2;
 /// The real time after which a run fails. The world's own watchdog sees neither a checker that hangs nor an endless run.
 const RUN_LIMIT: Duration = Duration::from_mins(30);
+/// The same for the scenario `years`.
+const YEARS_LIMIT: Duration = Duration::from_hours(6);
 
 /// Run whole clusters on virtual time. The same program and seed give the same trace
 #[derive(Debug, Parser)]
@@ -51,6 +53,8 @@ struct Arguments {
     /// How many seeds run at once; by default one for each core
     #[arg(long)]
     jobs: Option<usize>,
+    #[command(flatten)]
+    life: Life,
     /// Which log lines enter the trace, in the syntax of RUST_LOG
     #[arg(long, default_value = Options::LOG)]
     log: String,
@@ -82,6 +86,8 @@ enum Scenario {
     Roles,
     /// Write large files over limited links while forwarders die or stall, a client lies, and the export becomes read-only
     Streams,
+    /// Leave a cluster with a mount, backups, Object Lock and tiering alone for years, and measure what grows
+    Years,
     /// Store and read 200 small files
     Store,
     /// Leave a cluster idle for a minute
@@ -91,7 +97,7 @@ enum Scenario {
 }
 
 impl Scenario {
-    fn run(self, world: &World, bug: Option<Bug>) -> Result<(), Failure> {
+    fn run(self, world: &World, bug: Option<Bug>, life: Life) -> Result<(), Failure> {
         match self {
             Self::Random => sim::random(world, Length::Full, bug),
             Self::Brief => sim::random(world, Length::Brief, bug),
@@ -102,6 +108,7 @@ impl Scenario {
             Self::Access => sim::access(world),
             Self::Roles => sim::roles(world, bug),
             Self::Streams => sim::streams(world),
+            Self::Years => sim::years(world, life),
             Self::Store => scenarios::store(world),
             Self::Idle => scenarios::idle(world),
             Self::Restart => scenarios::restart(world),
@@ -114,7 +121,8 @@ impl Arguments {
     fn selection(&self, seed: u64) -> String {
         let plant = self.plant.map(|bug| format!(" --plant {}", name_of(&bug))).unwrap_or_default();
         let optimized = if self.optimized { "--optimized " } else { "" };
-        format!("{optimized}--scenario {} --seed {seed}{plant}", name_of(&self.scenario))
+        let life = if matches!(self.scenario, Scenario::Years) { format!(" {}", self.life) } else { String::new() };
+        format!("{optimized}--scenario {} --seed {seed}{plant}{life}", name_of(&self.scenario))
     }
 
     /// Says if the planted bug has never taken effect, in which case a pass means nothing.
@@ -167,15 +175,16 @@ fn main() -> ExitCode {
 
 /// Standard output is repeatable. Real times go to standard error.
 fn run_once(arguments: &Arguments, seed: u64) -> bool {
+    let limit = if matches!(arguments.scenario, Scenario::Years) { YEARS_LIMIT } else { RUN_LIMIT };
     std::thread::spawn(move || {
-        std::thread::sleep(RUN_LIMIT);
-        eprintln!("seed {seed} has not ended within {RUN_LIMIT:?} of real time");
+        std::thread::sleep(limit);
+        eprintln!("seed {seed} has not ended within {limit:?} of real time");
         std::process::abort();
     });
     let options =
         Options { seed, print_trace: arguments.trace, log: arguments.log.clone(), keep_files: arguments.keep };
     let (result, trace) = World::run_with(&options, |world| {
-        let result = arguments.scenario.run(world, arguments.plant);
+        let result = arguments.scenario.run(world, arguments.plant, arguments.life);
         if result.is_err() && !arguments.trace {
             print!("{}", world.trace().tail(CONTEXT_LINES));
         }

@@ -234,6 +234,11 @@ impl Nodes {
         self.node(index).running.borrow().is_some()
     }
 
+    /// Returns the number of a node's tasks.
+    pub(crate) fn task_count(&self, index: usize) -> usize {
+        self.node(index).running.borrow().as_ref().map_or(0, |running| running.process.task_count())
+    }
+
     /// Returns the virtual time of a node's last start. A restart in order to repair itself does not count.
     pub(crate) fn started(&self, index: usize) -> Duration {
         self.node(index).started.get()

@@ -2,16 +2,22 @@
 
 use std::ffi::OsString;
 use std::mem::ManuallyDrop;
+use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Duration;
 
 use clap::FromArgMatches as _;
 use futures::future::LocalBoxFuture;
 use runtime::telemetry::{self, LogFormat, TelemetryOptions};
 use serde_json::json;
+use types::LeaseMode;
 use types::problem::Problem;
+use vfs::Vfs;
 use wire::ErrorCode;
 
 use crate::commands::{self, Arguments, Command};
+use crate::config::ClusterOptions;
 use crate::exit::{Exit, Signal};
 use crate::signals::Signals;
 use crate::ui::{Format, Output, print_stderr, problem, streams, text};
@@ -46,6 +52,22 @@ pub fn run(tree: &mut clap::Command, arguments: &[OsString]) -> LocalBoxFuture<'
         };
         exit.code()
     })
+}
+
+/// Starts what `holdfast --config FILE mount` runs below FUSE, on the caller's runtime, as a simulated process. `timeout` is
+/// that of `--timeout`.
+///
+/// # Errors
+/// The message with which that command would fail.
+pub fn mount_without_kernel(config: PathBuf, timeout: Duration) -> LocalBoxFuture<'static, Result<Arc<Vfs>, String>> {
+    let cluster = ClusterOptions { config: Some(config), ..ClusterOptions::default() };
+    let mounting = async move {
+        let mut invocation = Invocation::new(cluster, Output::new(Format::Text, false));
+        invocation.select_export(None)?;
+        let (vfs, _) = Box::pin(commands::connect_mount(&invocation, timeout, LeaseMode::Exclusive)).await?;
+        Ok::<_, CliError>(vfs)
+    };
+    Box::pin(async move { mounting.await.map_err(|error| runtime::error_chain(&error)) })
 }
 
 /// Parses the arguments. Otherwise prints the help or the error, and returns how to exit.

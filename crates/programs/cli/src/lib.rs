@@ -24,7 +24,7 @@ mod signals;
 mod transfer;
 mod ui;
 
-pub use app::{main, run};
+pub use app::{main, mount_without_kernel, run};
 pub use commands::command;
 use error::{CliError, Result};
 use invocation::Invocation;

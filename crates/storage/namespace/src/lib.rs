@@ -66,7 +66,7 @@ pub use check::{CheckReport, Inconsistency};
 pub use error::{DatabaseFault, Failure, StoreError};
 pub use quota::allowance::Coverage;
 pub use rules::InheritedRule;
-pub use salvage::{ClosedStore, Salvaged};
+pub use salvage::{ClosedStore, Salvaged, TableSize};
 pub use schema::change_flags::ChangeFlags;
 pub use schema::family::Family;
 pub use schema::rows::{FinalPermissions, HeldLeases, LastConsistencyCheck, LeaseCounts, Usage};

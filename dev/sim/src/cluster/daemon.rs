@@ -147,6 +147,11 @@ impl Daemon {
         self.nodes.resume(self.index);
     }
 
+    /// Returns the number of the process's tasks.
+    pub(crate) fn task_count(&self) -> usize {
+        self.nodes.task_count(self.index)
+    }
+
     /// Returns the node's machine.
     pub fn machine(&self) -> &Machine {
         self.nodes.machine(self.index)

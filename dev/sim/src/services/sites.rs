@@ -10,7 +10,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use runtime::{Clock, Seed};
-use site::{Backend, Connector, DefaultLock, Listed, Location, Lock, Memory, Operation, Put, Reply, SiteError, ThawTier};
+use site::{
+    Backend, Connector, DefaultLock, Listed, Location, Lock, Memory, Operation, Put, Reply, SiteError, ThawTier,
+};
 use types::{ErrorKind, Timestamp};
 
 use super::directory;
@@ -351,7 +353,8 @@ impl Connection {
         let times = self.store.times.lock();
         for listed in &mut page {
             listed.archived = self.store.archived.lock().contains_key(&listed.name);
-            listed.modified = Some(times.get(&listed.name).copied().unwrap_or(interpose::EPOCH.as_secs().cast_signed()));
+            listed.modified =
+                Some(times.get(&listed.name).copied().unwrap_or(interpose::EPOCH.as_secs().cast_signed()));
         }
         Ok(page)
     }

@@ -47,7 +47,7 @@ pub(super) struct Shared {
 
 /// Decides whether a process's actions still take effect. It is also the process's file hook.
 pub(super) struct Life {
-    machine: Machine,
+    pub(super) machine: Machine,
     boot: u64,
     is_killed: AtomicBool,
     /// Whether a file was renamed since the last delay was drawn.

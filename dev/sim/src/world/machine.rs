@@ -33,6 +33,8 @@ struct Inner {
 struct Settings {
     file_hook: Option<Arc<dyn FileHook>>,
     disk_delay: Duration,
+    /// What the monotonic clock has skipped.
+    skipped: Duration,
     /// By the absolute path of their directories.
     devices: BTreeMap<PathBuf, Device>,
     is_off: bool,
@@ -96,6 +98,12 @@ impl Machine {
         self.0.clock_offset.fetch_add(nanoseconds, Ordering::Relaxed);
     }
 
+    /// Moves the monotonic clock forward, but not the wall clock. All timers that end within `time` fire at once.
+    pub fn skip_monotonic_time(&self, time: Duration) {
+        self.record(format_args!("skips {time:?} on its monotonic clock"));
+        self.0.settings.lock().skipped += time;
+    }
+
     /// Cuts or restores the power.
     ///
     /// A cut takes effect at once, even within a step. The machine loses its sockets and added addresses, and its file
@@ -154,6 +162,10 @@ impl Machine {
 
     pub(super) fn clock_offset(&self) -> Arc<AtomicI64> {
         Arc::clone(&self.0.clock_offset)
+    }
+
+    pub(super) fn skipped(&self) -> Duration {
+        self.0.settings.lock().skipped
     }
 
     pub(super) fn file_hook(&self) -> Option<Arc<dyn FileHook>> {

@@ -108,6 +108,11 @@ impl<T> Process<T> {
         self.control.is_running()
     }
 
+    /// Returns the number of tasks that have not ended, without those from `spawn_local`.
+    pub(crate) fn task_count(&self) -> usize {
+        self.control.executor.borrow().as_ref().map_or(0, |executor| executor.runtime.metrics().num_alive_tasks())
+    }
+
     /// Takes the result of the main function, if it has returned.
     pub fn try_result(&self) -> Option<T> {
         self.result.take()
@@ -143,7 +148,12 @@ impl Control {
         let variables = environment(world, machine, variables);
         Self {
             name,
-            identity: Identity { pid, variables, clock_offset: machine.clock_offset() },
+            identity: Identity {
+                pid,
+                variables,
+                clock_offset: machine.clock_offset(),
+                skipped: Cell::new(machine.skipped()),
+            },
             host: Arc::new(host),
             is_paused: Cell::new(false),
             clock: Cell::new(world.now()),
@@ -162,7 +172,8 @@ impl Control {
         if self.is_paused.get() || !self.host.life.is_alive() {
             return;
         }
-        let missed = now - self.clock.replace(now + length);
+        let skipped = self.host.life.machine.skipped();
+        let missed = (now - self.clock.replace(now + length)) + (skipped - self.identity.skipped.replace(skipped));
         let run = || self.executor.borrow_mut().as_mut().is_some_and(|executor| executor.run(missed, length));
         // A process that has lost power may run on to the end of its turn, but it cannot exit.
         if self.enter(run) && self.host.life.is_alive() {

@@ -19,6 +19,7 @@ use clap::{Parser, Subcommand};
 use wire::v1::namespace_server::SERVICE_NAME;
 
 use self::cluster::{apply, audit, console, disk, fsck, job, node, notify, pool, status};
+pub use self::files::mount::connect as connect_mount;
 use self::files::{fs, mount, placement, quota};
 pub use self::help::command;
 use self::protection::{backup, policy, site, snapshot};

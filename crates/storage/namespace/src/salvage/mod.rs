@@ -10,6 +10,7 @@ mod repair;
 mod report;
 mod sessions;
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -22,7 +23,8 @@ use crate::error::Result;
 use crate::schema::family::Family;
 use crate::schema::keys::KeyRange;
 use crate::schema::rows::ProgressRow;
-use crate::storage::{Database, Direction, HISTORIES, Rows as _, meta};
+use crate::schema::tables::Records;
+use crate::storage::{Database, Direction, HISTORIES, Read as _, Rows as _, meta};
 use crate::{Applied, View};
 
 const BATCH_BYTES: usize = 4 << 20;
@@ -55,6 +57,15 @@ pub struct ClosedStore {
     database: Arc<Database>,
 }
 
+/// The size of some rows.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TableSize {
+    /// Their number.
+    pub rows: u64,
+    /// The length of their keys and values, before compression.
+    pub bytes: u64,
+}
+
 /// The result of [`ClosedStore::salvage`].
 #[derive(Debug)]
 pub struct Salvaged {
@@ -84,6 +95,26 @@ impl ClosedStore {
     pub fn verify(&self) -> Result<()> {
         let mut pairs = Family::ALL.into_iter().flat_map(|family| self.database.scan(family, KeyRange::all()));
         pairs.try_for_each(|pair| pair.map(drop))
+    }
+
+    /// Returns the size of each family by its name, and that of each kind of record as `record KIND`. Reads every row.
+    pub fn sizes(&self) -> Result<BTreeMap<String, TableSize>> {
+        let mut sizes = BTreeMap::<String, TableSize>::new();
+        let mut add = |name: String, bytes: usize| {
+            let size = sizes.entry(name).or_default();
+            *size = TableSize { rows: size.rows + 1, bytes: size.bytes + bytes as u64 };
+        };
+        for family in Family::ALL.into_iter().filter(|family| *family != Family::Record) {
+            for pair in self.database.scan(family, KeyRange::all()) {
+                let (key, value) = pair?;
+                add(family.name().to_owned(), key.len() + value.len());
+            }
+        }
+        for record in self.database.all::<Records>() {
+            let (key, row) = record?;
+            add(format!("record {}", key.kind), key.name.len() + row.value.len());
+        }
+        Ok(sizes)
     }
 
     /// Returns the apply position.

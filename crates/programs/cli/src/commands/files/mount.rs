@@ -126,7 +126,11 @@ fn rescue_directory(chosen: Option<PathBuf>, mount_point: &Path) -> Result<PathB
 }
 
 /// Returns the file system, and whether the selected export is read-only.
-async fn connect(invocation: &Invocation, timeout: Duration, strongest_lease: LeaseMode) -> Result<(Arc<Vfs>, bool)> {
+pub async fn connect(
+    invocation: &Invocation,
+    timeout: Duration,
+    strongest_lease: LeaseMode,
+) -> Result<(Arc<Vfs>, bool)> {
     invocation.wait_for_local_node().await?;
     let endpoints = invocation.cluster.endpoints()?;
     let cluster = invocation.cluster.selected_cluster()?;
