@@ -373,3 +373,43 @@ fn link_acts_as_its_creator_is_now() {
         assert_eq!(cli.json(&format!("link show {}", links[1].id))["state"], "denied");
     });
 }
+
+#[test]
+fn audited_directory_records_reads_by_links_admins_and_other_exports() {
+    simulate(|| {
+        let listen = format!("[share]\nlisten = \"127.0.0.1:{}\"\n{REGIONS}", free_ports(1).unwrap()[0]);
+        let cluster = Cluster::formed_with(1, &listen).unwrap();
+        let cli = cluster.cli_without_cluster();
+        let admin = cluster.cli(1);
+        admin.all_ok(&["fs mkdir -p /all/books", "export create all /all", "export create books /all/books"]);
+        let names = ["admin", "cloned", "deleted", "linked", "outer", "shared", "streamed"];
+        for path in names.map(|name| format!("books/{name}")).into_iter().chain(["plain".to_owned()]) {
+            admin.with_input(&vec![7; 100_000]).ok(&format!("fs put - /all/{path}"));
+        }
+        admin.all_ok(&["fs ln /all/books/linked /all/alias", "snapshot create monday", "fs rm /all/books/deleted"]);
+        cli.ok("user create laptop --role client --export all --run-as 2002:100");
+        let link = Link::create(&admin, "link create /all");
+        admin.ok("export update books --audit-reads");
+
+        for path in ["/plain", "/books/outer", "/alias"] {
+            cli.bytes(&format!("--context laptop fs cat {path}"));
+        }
+        admin.bytes("fs cat /all/books/admin");
+        admin.bytes("fs cat --at monday /all/books/deleted");
+        admin.ok("fs clone /all/books/cloned /copy");
+        assert_eq!(link.get("/plain").status, 200);
+        assert_eq!(link.get("/books/streamed").status, 200);
+        assert_eq!(link.send("GET", "/books/shared", &["X-Forwarded-For: 192.0.2.7"]).status, 200);
+
+        let all_recorded = || {
+            let rows = admin.rows("audit --files --action read --path /all/books");
+            let has = |name: &&str| rows.iter().any(|row| row.to_string().contains(&format!("\"/all/books/{name}\"")));
+            if names.iter().all(has) { Ok(()) } else { Err(format!("{rows:?}")) }
+        };
+        wait_for("the reads in the file audit", Duration::from_secs(10), all_recorded).unwrap();
+        let download = admin.json("audit --files --action read --path /all/books/shared");
+        assert_eq!((&download["protocol"], &download["address"]), (&json!("link"), &json!("192.0.2.7")));
+        assert_eq!(admin.rows("audit --files --action read --path /all/plain"), Vec::<serde_json::Value>::new());
+        admin.exits(0, "audit --files --action read").assert_stdout("/all/alias (also /all/books/linked)");
+    });
+}
