@@ -2,7 +2,7 @@
 
 use namespace::{Family, OpenHandle};
 use types::{
-    Account, AttributeChanges, Change, Condition, Content, Create, Credentials, EventPlace, Expected, FileEvent,
+    Account, AttributeChanges, Change, Condition, Content, Create, Credentials, EventPlace, Expected, FileAction, FileEvent, FileEventFilter,
     FileKind, Guarded, Limits, Lin, LogPosition, LoggedChange, NewInode, Operation, OperationError, PlacementRule,
     PoolId, QuotaOperation, RecordUpdate, Removal, RemovedDirectory, RenameMode, Request, RequestKey, Rewrite, Subject,
     Timestamp, XattrMode,
@@ -229,4 +229,41 @@ fn removed_directory_leaves_its_quota_and_rule() {
     assert_eq!(removed(limited), RemovedDirectory { path: b"/top/limited".to_vec(), limits: Some(limits), rule: None });
     assert_eq!(removed(ruled), RemovedDirectory { path: b"/top/ruled".to_vec(), limits: None, rule: Some(rule) });
     assert_eq!(view.records::<RemovedDirectory>().unwrap().len(), 2);
+}
+
+#[test]
+fn change_through_another_hard_link_is_found_under_each_name() {
+    // Links in the root come first among a file's names, so the many hide the one in `books`.
+    for decoys in [0, 20] {
+        let mut fixture = Fixture::new();
+        let [books, other] = ["books", "other"].map(|name| make(&mut fixture, Lin::ROOT, name, FileKind::Directory));
+        let ledger = make(&mut fixture, books, "ledger", FileKind::File);
+        let names = Vec::from_iter((0..=decoys).map(|number| format!("a{number}")));
+        for link in &names {
+            run(&mut fixture, BOB, Change::Link { lin: ledger, parent: Lin::ROOT, name: name(link) }).unwrap();
+        }
+        for change in [write(ledger), chmod(ledger)] {
+            run(&mut fixture, BOB, change).unwrap();
+        }
+        fixture.apply(vec![observed(BOB, false, ledger, "")]).remove(0).unwrap();
+        for link in &names {
+            fixture.remove(Lin::ROOT, link).unwrap();
+        }
+        if decoys == 0 {
+            fixture.remove(books, "ledger").unwrap();
+        }
+        for is_sealed in [false, true] {
+            let found = |path: &'static str, action| {
+                let filter = FileEventFilter { path: Some(path.into()), action: Some(action), ..Default::default() };
+                fixture.view().file_events(&filter, None, 100).unwrap().events.len()
+            };
+            let actions = [FileAction::Link, FileAction::Write, FileAction::SetAttributes, FileAction::Read];
+            for (path, counts) in [("/books", [decoys + 1, 1, 1, 1]), ("/other", [0; 4]), ("/none", [0; 4])] {
+                assert_eq!(actions.map(|action| found(path, action)), counts, "{path}, {decoys}, {is_sealed}");
+            }
+            let fillers = (0..256).map(|number| create(other, &format!("{is_sealed}{number}"), FileKind::File));
+            fixture.apply_all(fillers.map(|change| by(ALICE, change)).collect());
+        }
+        fixture.check();
+    }
 }
