@@ -342,6 +342,36 @@ fn move_back_never_takes_the_later_data_of_others_to_another_directory() {
 }
 
 #[test]
+fn name_of_a_hard_linked_file_returns_unless_that_exposes_later_data() {
+    let cases: [(&str, &str, &[&str]); 6] = [
+        ("bob mv p/a p/x; bob ln p/d/a p/x; ann write p/x Y", "out/o=O p/ p/a=Y p/b=B p/d/ p/d/c=C", &[]),
+        ("bob ln out/l p/a; bob mv p/a p/x; ann write out/l Y", "out/o=O p/ p/a=Y p/b=B p/d/ p/d/c=C", &[]),
+        ("bob ln out/l p/a; ann write out/l Y; bob rm p/a", "out/o=O p/ p/a=Y p/b=B p/d/ p/d/c=C", &[]),
+        ("bob ln out/l p/a; bob rm p/a; ann write out/l Y", "out/l=Y out/o=O p/ p/b=B p/d/ p/d/c=C", &["/out/l"]),
+        ("ann ln out/l p/a; bob rm p/a; ann write out/l Y", "out/l=Y out/o=O p/ p/b=B p/d/ p/d/c=C", &["/out/l"]),
+        (
+            "ann ln p/d/l p/a; bob mv p/a p/x; bob mv p/d/l out/l; ann write out/l Y",
+            "out/l=Y* out/o=O p/ p/a=Y* p/b=B p/d/ p/d/c=C",
+            &["/p/a"],
+        ),
+    ];
+    for (script, tree, left) in cases {
+        check(script, &format!("out/ {tree}"), left, usize::MAX);
+    }
+}
+
+#[test]
+fn name_returns_within_its_directory_while_others_write() {
+    let mut fixture = Fixture::new();
+    fixture.run("bob mv p/d/c p/d/x; bob ln p/l p/d/x");
+    let plan = fixture.plan("monday");
+    fixture.run("ann write p/d/x Y");
+    let first = plan.phases.into_values().flatten().next().unwrap();
+    assert!(fixture.step(&first), "{first:?}");
+    assert_eq!(fixture.tree(), ORIGINAL.replace("=C", "=Y* p/l=Y*"));
+}
+
+#[test]
 fn last_run_of_changes_is_undone_if_a_snapshot_has_the_work_of_others() {
     for (script, file, reason) in [
         (
