@@ -328,3 +328,78 @@ fn move_reads_within_the_limit_before_it_locks_and_leaves_its_pointer_after_any_
         cli.fails(command, "already at");
     });
 }
+
+/// Gives `p` the further site `first`, and moves the site `cloud`. With `is_saved`, a later backup records the move. Returns a
+/// cluster that has been recovered from `first`.
+fn recover_after_move(f: &mut Fixture, leaves_pointer: bool, is_saved: bool) -> (Cluster, Cli) {
+    fs::create_dir(f.cluster.path("first")).unwrap();
+    f.cli.all_ok(&[
+        "site add first file://DIR/first --passphrase-file DIR/passphrase",
+        "repo kit first --passphrase-file DIR/passphrase --output DIR/first-kit",
+        "policy update p --site first --site cloud --copies 2",
+    ]);
+    f.put("old");
+    f.cli.ok("backup run p");
+    f.copy();
+    if leaves_pointer {
+        f.cli.ok(MOVE);
+    } else {
+        fs::rename(f.cluster.path("disk"), f.cluster.path("unplugged")).unwrap();
+        f.cli.ok(MOVE);
+        fs::rename(f.cluster.path("unplugged"), f.cluster.path("disk")).unwrap();
+    }
+    f.cli.ok(NEW_KIT);
+    if is_saved {
+        f.cli.ok("backup run p");
+    }
+    f.cluster.node(1).kill().unwrap();
+    let cluster = Cluster::formed(1).unwrap();
+    let cli = cluster.cli(1).in_dir(f.cli.dir());
+    cli.ok("cluster recover --kit DIR/first-kit");
+    (cluster, cli)
+}
+
+/// Checks that a backup reaches the bucket, and leaves the disk alone.
+#[track_caller]
+fn assert_adopted_in_bucket(f: &Fixture, cli: &Cli, adoption: &str, is_kit_outdated: bool) {
+    let left = f.disk();
+    cli.ok(adoption);
+    assert_eq!(cli.json("site show cloud")["url"], "s3://new/nas");
+    assert_eq!(cli.run_json("status").text().contains("kit_outdated"), is_kit_outdated);
+    cli.all_ok(&["fs put DIR/old /data/new", "backup run p"]);
+    assert_same(&cli.download("fs get -r /data"), &cli.download("restore --path /data --kit DIR/new-kit"));
+    assert!(f.disk() == left, "the old place was written");
+}
+
+#[test]
+fn site_that_moved_after_the_last_backup_is_adopted_at_the_address_of_its_kit() {
+    simulate(|| {
+        let mut f = Fixture::new();
+        let (_cluster, cli) = recover_after_move(&mut f, false, false);
+        assert_adopted_in_bucket(&f, &cli, "site adopt cloud --kit DIR/new-kit", false);
+    });
+}
+
+#[test]
+fn adoption_with_a_kit_from_before_the_move_names_the_new_address() {
+    simulate(|| {
+        let mut f = Fixture::new();
+        let (_cluster, cli) = recover_after_move(&mut f, true, false);
+        let refusal = cli.fails("site adopt cloud --kit DIR/kit", "holdfast site adopt cloud --kit FILE --url s3://new/nas");
+        assert!(!refusal.stderr.contains("--old-location") && !refusal.stderr.contains("--no-adopt"), "{refusal}");
+        assert_adopted_in_bucket(&f, &cli, "site adopt cloud --kit DIR/kit --url s3://new/nas", true);
+    });
+}
+
+#[test]
+fn adoption_with_a_kit_from_before_the_move_does_not_return_to_the_old_copy() {
+    simulate(|| {
+        let mut f = Fixture::new();
+        let (_cluster, cli) = recover_after_move(&mut f, false, true);
+        let advice = "holdfast site adopt cloud --kit FILE --trust-address";
+        cli.fails("site adopt cloud --kit DIR/kit", advice).assert_stderr("is older than");
+        fs::create_dir(f.cluster.path("empty")).unwrap();
+        cli.fails("site adopt cloud --kit DIR/kit --url file://DIR/empty", "holds no repository");
+        assert_adopted_in_bucket(&f, &cli, "site adopt cloud --kit DIR/kit --trust-address", true);
+    });
+}
