@@ -385,7 +385,8 @@ fn adoption_with_a_kit_from_before_the_move_names_the_new_address() {
     simulate(|| {
         let mut f = Fixture::new();
         let (_cluster, cli) = recover_after_move(&mut f, true, false);
-        let refusal = cli.fails("site adopt cloud --kit DIR/kit", "holdfast site adopt cloud --kit FILE --url s3://new/nas");
+        let refusal =
+            cli.fails("site adopt cloud --kit DIR/kit", "holdfast site adopt cloud --kit FILE --url s3://new/nas");
         assert!(!refusal.stderr.contains("--old-location") && !refusal.stderr.contains("--no-adopt"), "{refusal}");
         assert_adopted_in_bucket(&f, &cli, "site adopt cloud --kit DIR/kit --url s3://new/nas", true);
     });

@@ -2,10 +2,10 @@
 
 use namespace::{Family, OpenHandle};
 use types::{
-    Account, AttributeChanges, Change, Condition, Content, Create, Credentials, EventPlace, Expected, FileAction, FileEvent, FileEventFilter,
-    FileKind, Guarded, Limits, Lin, LogPosition, LoggedChange, NewInode, Operation, OperationError, PlacementRule,
-    PoolId, QuotaOperation, RecordUpdate, Removal, RemovedDirectory, RenameMode, Request, RequestKey, Rewrite, Subject,
-    Timestamp, XattrMode,
+    Account, AttributeChanges, Change, Condition, Content, Create, Credentials, EventPlace, Expected, FileAction,
+    FileEvent, FileEventFilter, FileKind, Guarded, Limits, Lin, LogPosition, LoggedChange, NewInode, Operation,
+    OperationError, PlacementRule, PoolId, QuotaOperation, RecordUpdate, Removal, RemovedDirectory, RenameMode,
+    Request, RequestKey, Rewrite, Subject, Timestamp, XattrMode,
 };
 
 use super::{ALICE, BOB, actor, all_events, author, by, chmod, observed, run, set_size, write};

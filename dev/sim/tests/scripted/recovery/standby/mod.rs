@@ -5,6 +5,7 @@ mod dead_ends;
 mod fencing;
 mod following;
 mod obstacles;
+mod policies;
 mod random;
 mod rehearsal;
 mod withdrawals;

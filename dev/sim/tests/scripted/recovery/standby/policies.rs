@@ -1,0 +1,74 @@
+//! Which policies a promoted or recovered cluster has, and which of them go on.
+
+use sim::cluster::patient::wait_for;
+use sim::cluster::{Cli, Cluster, simulate};
+
+use super::{DEADLINE, FOLLOW, start_primary, wait_until_protected};
+
+const KIT: &str = "--kit DIR/kit --credentials-file DIR/credentials";
+
+/// Creates the policy `q`, which makes the last backup of the site, and `r`, which has a site of its own and never runs.
+fn add_policies(primary: &Cli) {
+    std::fs::create_dir(primary.dir().join("spare")).unwrap();
+    primary.all_ok(&[
+        "policy create q /data --site cloud",
+        "backup run q",
+        "site add spare file://DIR/spare --passphrase-file DIR/passphrase",
+        "repo kit spare --passphrase-file DIR/passphrase --output DIR/spare-kit",
+        "policy create r /data --site spare",
+    ]);
+}
+
+/// Checks that a new file reaches the site without any command.
+#[track_caller]
+fn assert_protects(cli: &Cli) {
+    cli.with_input(b"later").ok("fs put - /data/later");
+    let read = || cli.try_ok(&format!("repo cat {KIT} --policy p /data/later")).map(drop);
+    wait_for("the file to reach the site", DEADLINE, read).unwrap();
+    wait_until_protected(cli);
+}
+
+fn promote_after_new_policies(command: &str) {
+    let (mut primary_site, primary, _bucket) = start_primary();
+    let standby_site = Cluster::formed(1).unwrap();
+    let standby = standby_site.cli(1).in_dir(primary.dir());
+    standby.ok(FOLLOW);
+    add_policies(&primary);
+    let are_named =
+        || Some(standby.run("policy list").stderr).filter(|text| !text.contains("p, q, r")).map_or(Ok(()), Err);
+    wait_for("the standby to name the policies", DEADLINE, are_named).unwrap();
+    primary_site.node(1).kill().unwrap();
+
+    standby.exits(0, command).assert_stderr("policy q is paused").assert_stderr("policy r is paused");
+    for (policy, is_paused) in [("p", false), ("q", true), ("r", true)] {
+        assert_eq!(standby.json(&format!("policy show {policy}"))["paused"], is_paused, "{policy}");
+    }
+    standby.ok(&format!("site adopt cloud {KIT}"));
+    assert_protects(&standby);
+    assert_eq!(standby.rows("backup list --policy q").len(), 1);
+    standby.all_ok(&["policy resume q", "backup run q", "site adopt spare --kit DIR/spare-kit", "backup run r"]);
+    standby.ok(&format!("repo check {KIT} --deep"));
+}
+
+#[test]
+fn promotion_brings_later_policies_paused_and_continues_the_followed_one() {
+    simulate(|| promote_after_new_policies("cluster promote"));
+}
+
+#[test]
+fn adoption_after_a_promotion_continues_the_followed_policy() {
+    simulate(|| promote_after_new_policies("cluster promote --no-adopt"));
+}
+
+#[test]
+fn recovery_continues_a_continuous_policy_that_needs_a_full_backup() {
+    simulate(|| {
+        let (mut primary_site, primary, _bucket) = start_primary();
+        primary.all_ok(&["policy create q /data --site cloud", "fs put DIR/note /data/note", "backup run q"]);
+        primary_site.node(1).kill().unwrap();
+        let recovered_site = Cluster::formed(1).unwrap();
+        let recovered = recovered_site.cli(1).in_dir(primary.dir());
+        recovered.exits(0, &format!("cluster recover {KIT}")).assert_stderr("\"p\" is a full one");
+        assert_protects(&recovered);
+    });
+}
