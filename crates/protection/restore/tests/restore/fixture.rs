@@ -350,6 +350,19 @@ impl Tree {
         self.extent(lin, offset, length, plain, 0, location);
     }
 
+    /// Adds a block that holds 4 KiB for each of `offsets`.
+    pub fn packed(&mut self, lin: u64, plain: &[u8], offsets: impl Iterator<Item = u64>) {
+        let encoded = block::encode(plain).unwrap();
+        let block = StoredBlock::new(encoded.digest, encoded.plain_length, &encoded.stored);
+        let location = self.object.add_block(&block, false).unwrap();
+        let digest = self.object.keyed(&encoded.digest);
+        for (offset, index) in offsets.zip(0..) {
+            let extent = Some(ExtentRecord { length: 4096, digest, block_offset: index * 4096, location });
+            let seq = ObjectNumber::OWN;
+            self.object.add_extent(ExtentRow { set: SET, lin: lin_of(lin), offset, from: EPOCH, seq, extent });
+        }
+    }
+
     pub fn extent(
         &mut self,
         lin: u64,

@@ -8,6 +8,7 @@
 #![allow(clippy::disallowed_methods, reason = "tests prepare the target with std::fs, as a user would")]
 
 mod fixture;
+mod images;
 mod overwrite;
 mod restricted;
 mod resume;
