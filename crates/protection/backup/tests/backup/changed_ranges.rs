@@ -1,5 +1,6 @@
 //! Incremental backups of large files (docs/protocols/protection-backups.md#changed-ranges).
 
+use backup::Options;
 use runtime::Seed;
 use types::{
     Append, AttributeChanges, Change, Clearing, CloneRange, Content, FileKind, Lin, Operation, Outcome, Policy,
@@ -15,10 +16,14 @@ const EXTENTS: u64 = 2000;
 
 /// Returns a cluster with one backup of a file of many extents, the set's root, and that file.
 async fn backed_up() -> (Cluster, Policy, Lin, Lin) {
+    backed_up_with(small()).await
+}
+
+async fn backed_up_with(options: Options) -> (Cluster, Policy, Lin, Lin) {
     let mut cluster = Cluster::new().await;
     let data = cluster.mkdir(Lin::ROOT, "data");
     let policy = cluster.policy("nightly", &[(data, "/data")]);
-    cluster.start_all(small());
+    cluster.start_all(options);
     let Content::Extents(whole) = cluster.content(0, &bytes(&cluster, 2 * 4096)).await else { panic!("no block") };
     let part = |number: u64| {
         let mut part = whole[0].clone();
@@ -65,6 +70,37 @@ async fn small_changes_of_a_large_file_read_few_extents() {
     assert!(compared < 50, "{compared} extents");
     check(&cluster, &job, &cluster.view(), data).await;
     cluster.stop().await;
+}
+
+/// With the second options, the file is shorter than one range of a plan.
+#[tokio::test(flavor = "multi_thread")]
+async fn writes_into_holes_read_few_extents() {
+    for options in [small(), Options::default()] {
+        let (mut cluster, policy, data, lin) = backed_up_with(options).await;
+        let holes = [409_600, 3_072_000, 6_144_000];
+        for offset in holes {
+            cluster.change(Change::ClearRange { lin, offset, length: 40_960, clearing: Clearing::KeepLength, mtime: None });
+        }
+        cluster.back_up(&policy).await;
+        let before = compared_extents(&cluster);
+        // The second write begins in an extent. A later one splits it, after the snapshot in between is gone.
+        for offset in [holes[0] + 4096, holes[1] - 1000] {
+            let write = overwrite(&mut cluster, lin, offset, 20_000).await;
+            cluster.change(write);
+        }
+        let snapshot = snapshot(&cluster, "between".into());
+        let pieces = vec![Tail { offset: holes[2] + 100, bytes: bytes(&cluster, 100).into() }];
+        cluster.change(Change::Patch { lin, pieces, mtime: None });
+        cluster.change(Change::DeleteSnapshot { snapshot });
+        cluster.change(Change::DropStep { snapshot, rows_max: 1000 });
+        let write = overwrite(&mut cluster, lin, holes[1] + 4096, 4096).await;
+        cluster.change(write);
+        let job = cluster.back_up(&policy).await;
+        let compared = compared_extents(&cluster) - before;
+        assert!(compared < 60, "{compared} extents");
+        check(&cluster, &job, &cluster.view(), data).await;
+        cluster.stop().await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

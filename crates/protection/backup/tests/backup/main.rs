@@ -21,6 +21,7 @@ mod forged_digests;
 mod gate;
 mod heads;
 mod history;
+mod images;
 mod journals;
 mod lifecycle;
 mod metrics;
