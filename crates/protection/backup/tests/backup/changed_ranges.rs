@@ -79,7 +79,13 @@ async fn writes_into_holes_read_few_extents() {
         let (mut cluster, policy, data, lin) = backed_up_with(options).await;
         let holes = [409_600, 3_072_000, 6_144_000];
         for offset in holes {
-            cluster.change(Change::ClearRange { lin, offset, length: 40_960, clearing: Clearing::KeepLength, mtime: None });
+            cluster.change(Change::ClearRange {
+                lin,
+                offset,
+                length: 40_960,
+                clearing: Clearing::KeepLength,
+                mtime: None,
+            });
         }
         cluster.back_up(&policy).await;
         let before = compared_extents(&cluster);

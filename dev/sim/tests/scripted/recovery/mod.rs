@@ -2,6 +2,7 @@
 
 mod adoption;
 mod configuration;
+mod images;
 mod into_cluster;
 mod lost_blocks;
 mod overwrites;

@@ -8,7 +8,8 @@ use sim::cluster::patient::wait_for;
 use sim::cluster::{Cli, Cluster, simulate, sleep};
 use types::{AttributeChanges, Change};
 
-use super::{DEADLINE, FOLLOW, start_primary, wait_until_equal, wait_until_protected};
+use super::{DEADLINE, FOLLOW, assert_continues_backups, start_primary, wait_until_equal, wait_until_protected};
+use crate::recovery::images::{Guest, IMAGES};
 use crate::support::{Holder, PROMPT_ALERTS, files_under, snapshots, write_random};
 
 const NANOSECONDS_PER_DAY: i64 = 86_400_000_000_000;
@@ -136,6 +137,36 @@ fn clones_share_their_blocks() {
         wait_until_equal(&standby, &primary);
         standby.ok("fsck");
         assert_eq!(standby.rows("pool list")[0]["blocks"], 2);
+    });
+}
+
+#[test]
+fn aged_images_and_their_clones_take_no_more_space_than_on_the_primary() {
+    simulate(|| {
+        let seed = testkit::seed();
+        let (primary_site, primary, _bucket) = start_primary();
+        let writer = Guest::new(&primary_site);
+        writer.make_images(&seed);
+        primary.ok("backup run p");
+        let (standby_site, standby) = start_standby(&primary);
+        let reader = Guest::new(&standby_site);
+        let catch_up = |names: &[&str]| {
+            wait_until_equal(&standby, &primary);
+            let compare = || {
+                let [theirs, ours] = [&writer, &reader].map(|guest| guest.footprint("/data", names, None));
+                if ours.is_within(&theirs) { Ok(()) } else { Err(format!("{theirs:?} became {ours:?}")) }
+            };
+            wait_for("the same blocks", Duration::from_secs(10), compare).unwrap();
+        };
+        catch_up(&IMAGES);
+
+        // One step has several pages of extents, which use the same blocks.
+        writer.scatter("/data/large", 4 << 20, 700, &seed);
+        writer.scatter("/data/small-clone", 600 << 10, 40, &seed);
+        primary.ok("fs clone /data/large /data/late");
+        catch_up(&[&IMAGES[..], &["late"]].concat());
+        standby.all_ok(&["fsck", "cluster promote"]);
+        assert_continues_backups(&standby);
     });
 }
 
