@@ -37,6 +37,8 @@ impl crate::ObjectNumber {
 pub(crate) struct Overlay {
     pub(crate) interval: Option<Interval>,
     pub(crate) runs: Vec<RunReference>,
+    /// Superseded runs of `objects` at the site, with the objects that checkpoints reference and prunes have since dropped.
+    pub(crate) former_objects: Vec<RunReference>,
     pub(crate) site: Site,
     /// The rows of checkpoints that count, once that has been determined from the runs.
     pub(crate) choice: OnceLock<Arc<EpochChoice>>,
@@ -51,7 +53,7 @@ impl Overlay {
         blocking(move || {
             files.create_dirs(&dir)?;
             let site = Site::open(&format!("file://{}", dir.display()))?;
-            Ok(Self { interval, runs: Vec::new(), site, choice: OnceLock::new(), files, dir })
+            Ok(Self { interval, runs: Vec::new(), former_objects: Vec::new(), site, choice: OnceLock::new(), files, dir })
         })
         .await
     }

@@ -127,7 +127,7 @@ impl Repository {
         let runs = local.as_ref().map_or(&manifest.runs, |local| &local.runs);
         let overlay = self.state.overlays.get(&epoch).cloned();
         let choice = overlay.as_ref().and_then(|overlay| overlay.choice.get().cloned());
-        let replayed = overlay.iter().flat_map(|overlay| &overlay.runs);
+        let replayed = overlay.iter().flat_map(|overlay| overlay.runs.iter().chain(&overlay.former_objects));
         let runs = runs.iter().filter(|run| run.is_needed_by(set, epoch)).chain(replayed).copied().collect();
         let runs = RunSet { local, overlay, ..RunSet::new(&self.shared, runs) };
         let visibility = Visibility { set, epoch, voids: manifest.voids.as_slice().into(), choice };

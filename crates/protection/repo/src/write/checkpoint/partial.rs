@@ -15,7 +15,7 @@ use crate::tables::rows::{InodeRow, Row, Version};
 use crate::write::coalesce::{ObjectList, coalesce_list};
 use crate::{
     Backup, BackupInfo, CoalesceContext, CoalesceOptions, Head, ObjectSummary, RebuildOptions, RepoError, Repository,
-    Result,
+    Result, RunReference, Table,
 };
 
 /// The epoch from which an unfinished backup takes each inode.
@@ -63,6 +63,8 @@ impl Repository {
         let writer = Writer { incarnation: Incarnation(options.seed.u64()), ..last };
         let merge = coalesce_list(context, &overlay.site, writer, 0, listed, CoalesceOptions::default());
         overlay.runs = Box::pin(merge).await?.runs;
+        let first_head = checkpoints.values().map(|last| last.backup.number).min().unwrap_or(info.number);
+        overlay.former_objects = Box::pin(self.objects_pruned_after(first_head)).await?;
 
         let overlay = Arc::new(overlay);
         let view = self.clone().with_backups(vec![info.clone()]).with_overlay(Arc::clone(&overlay), info.clone());
@@ -72,6 +74,26 @@ impl Repository {
         info.unreadable.retain(|lin| choice.epoch_of(*lin).is_none());
         overlay.choice.get_or_init(|| Arc::new(choice));
         Ok(view.with_backups(vec![info]))
+    }
+
+    /// Returns the runs of `objects` that prunes have replaced after the commit `number`. An unfinished backup may have
+    /// deduplicated against any of their objects, and none is swept while its checkpoints count.
+    async fn objects_pruned_after(&self, number: u64) -> Result<Vec<RunReference>> {
+        let mut runs = Vec::new();
+        let mut pruned = self.manifest().pruned;
+        while let Some(prune) = pruned.filter(|prune| *prune > number) {
+            let before = match Repository::with_keys(self.site(), self.id(), self.keys()).list_at(prune - 1).await {
+                Err(RepoError::NoCommit { .. }) => break,
+                before => before?,
+            };
+            for run in before.manifest().runs.iter().filter(|run| run.table == Table::Objects) {
+                if !runs.contains(run) && !self.manifest().runs.contains(run) {
+                    runs.push(*run);
+                }
+            }
+            pruned = before.manifest().pruned.filter(|earlier| *earlier < prune);
+        }
+        Ok(runs)
     }
 
     /// Reads the last checkpoints of the epochs that are neither committed nor released by a prune.
