@@ -416,6 +416,9 @@ actions! {
         Means::Command("holdfast site test {site}");
     VerifySite = verify_site(site: Site), "Verify the backups at the site {site}, which also repairs what it can.",
         Means::Command("holdfast repo verify {site}");
+    VerifyWithKit = verify_with_kit(site: Site),
+        "Verify the site {site} with its recovery kit, which gives the nodes the keys of the tiered data.",
+        Means::Command("holdfast repo verify --kit FILE");
     VerifySiteData = verify_site_data(site: Site), "Read and verify all data at the site {site}.",
         Means::Command("holdfast repo verify {site} --read-data 100%");
     RepeatSiteMove = repeat_site_move(site: Site),
@@ -438,6 +441,17 @@ actions! {
     AllowRetention = allow_retention(site: Site),
         "Allow the credentials of the site {site} to get and put the retention of objects.",
         Means::Manual, guide: "sites.md";
+    RestoreObjectLock = restore_object_lock(site: Site),
+        "If that was not intended, give the site {site} its former default retention, and credentials that may read and \
+         extend locks.",
+        Means::Manual, guide: "sites.md#weakened-protection";
+    FindOverwriter = find_overwriter(site: Site),
+        "Find out who has overwritten objects at the site {site}, and replace those credentials. The bucket keeps the former \
+         versions only until their locks end.",
+        Means::Manual, guide: "sites.md#weakened-protection";
+    AcceptProtection = accept_protection(site: Site),
+        "If the protection that the site {site} has now is enough, accept it.",
+        Means::Command("holdfast site accept-protection {site}");
     UseObjectLock = use_object_lock(),
         "Use an S3 bucket with Object Lock and a default retention, or credentials that cannot delete or overwrite.",
         Means::Manual, guide: "sites.md";

@@ -175,6 +175,9 @@ alert_codes! {
     BackupsDeleted = "backups_deleted", Error, Site,
         "These backups are lost for good when their soft-delete period ends.",
         |site| [undelete_backups(site), read_audit_log()];
+    ProtectionWeakened = "protection_weakened", Error, Site,
+        "Whoever has the site's credentials may be able to destroy its backups sooner than before.",
+        |site| [restore_object_lock(site), accept_protection(site)];
     ChangesLost = "changes_lost", Error, Detail,
         "Programs were told that these changes had succeeded. Until this alert is dismissed, the mount cannot remove or \
          rename the files concerned. If it has rescued files, it refuses all changes.",
@@ -258,6 +261,9 @@ alert_codes! {
     LocksNotExtended = "locks_not_extended", Warning, Site,
         "Once the locks expire, whoever has the site's credentials can destroy its backups.",
         |site| [allow_retention(site)];
+    DeletionRefused = "deletion_refused", Warning, Site,
+        "The site keeps growing, and the store charges for data that no backup needs.",
+        |site| [sweep_site(site), prune_site(site)];
     PruneOverdue = "prune_overdue", Warning, Site,
         "Expired backups keep their space.",
         |site| [prune_site(site), list_jobs()];

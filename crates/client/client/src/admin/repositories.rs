@@ -44,6 +44,11 @@ impl Client {
         /// # Errors
         /// `NotFound` if the site does not exist.
         record_drill(RecordDrillRequest) -> SiteVerification = verification.record_drill, "record the drill";
+        /// Accepts the weakened protection of a site.
+        ///
+        /// # Errors
+        /// `NotFound` if the site does not exist.
+        accept_protection(AcceptProtectionRequest) -> SiteVerification = verification.accept_protection, "accept the protection";
         /// Holds, releases, deletes or undeletes a backup.
         ///
         /// # Errors

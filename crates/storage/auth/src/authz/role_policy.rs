@@ -215,6 +215,7 @@ const RULES: &[Rule] = &[
     rule("/holdfast.v1.Verification/Verify", Access::Operator),
     rule("/holdfast.v1.Verification/Schedule", Access::Admin),
     rule("/holdfast.v1.Verification/RecordDrill", Access::Admin),
+    rule("/holdfast.v1.Verification/AcceptProtection", Access::Admin),
     rule("/holdfast.v1.Verification/Status", Access::Viewer),
     rule("/holdfast.v1.Verification/DescribePath", Access::Viewer),
     rule("/holdfast.v1.Verification/FindLostBlocks", Access::Admin),
