@@ -22,7 +22,7 @@ use repo::{
     SweepReport,
 };
 use runtime::host::fault_point;
-use site::Operation;
+use site::{Operation, SiteError};
 use types::{Epoch, PolicyId, PolicySpec, PolicyTarget, Site, SiteId, Timestamp};
 
 pub use self::job::Prune;
@@ -208,6 +208,15 @@ impl ClaimedSite {
         options.objects = self.maintainer.object_options(&policies);
         Ok((head, policies))
     }
+
+    /// Returns whether the object that an earlier prune was not allowed to delete is known to be gone.
+    async fn is_undeleted_object_gone(&self) -> Result<bool> {
+        let site = self.record.id;
+        let Some(object) = self.state().read(move |view| SiteUpkeep::of(&view, site)).await?.undeleted else {
+            return Ok(false);
+        };
+        Ok(matches!(self.site.size(&object.name).await, Err(SiteError::NotFound { .. })))
+    }
 }
 
 /// One operation that rewrites the tables.
@@ -244,9 +253,11 @@ impl Pruner<'_> {
         // The prune's own commit is no reason for another mark.
         let marked = prepared
             .map(|Prepared { summary, .. }| MarkSummary { surplus_commits: summary.surplus_commits + 1, ..summary });
+        let is_gone = Box::pin(session.is_undeleted_object_gone()).await?;
+        let now = session.view().await?.state_time();
         let note = |record: &mut SiteUpkeep| {
             record.marked = marked;
-            record.add_sweep(&sweep);
+            record.add_sweep(&sweep, is_gone, now);
         };
         SiteUpkeep::update(session.state(), site, note).await?;
         if is_held_back {

@@ -1,11 +1,12 @@
-//! The progress and the results of a site's prunes and lock extensions.
+//! The progress and the results of a site's prunes.
 
 use std::time::Duration;
 
 use control::{By, State, StateError};
 use namespace::{StoreError, View};
-use repo::{LockState, Replacement, SweepReport, Writer};
+use repo::{Replacement, SweepReport, Writer};
 use serde::{Deserialize, Serialize};
+use types::encoding::is_default;
 use types::problem::{Remedy, Span, Text};
 use types::{Condition, PolicyTarget, Record, RecordUpdate, SiteId, Stored, Timestamp, rounded_bytes, text};
 use wire::{AlertCode, v1};
@@ -15,6 +16,8 @@ type Result<T, E = StateError> = std::result::Result<T, E>;
 
 /// For how long backups may keep a due prune from running before that raises an alert.
 const KEPT_OUT_MAX: Duration = Duration::from_hours(7 * 24);
+/// For how long unused objects may wait for a sweep with other credentials, once there has been one. That allows a monthly sweep.
+const UNSWEPT_MAX: Duration = Duration::from_hours(35 * 24);
 /// Records deleted per operation.
 const PAGE: usize = 1000;
 
@@ -28,14 +31,25 @@ pub(crate) struct SiteUpkeep {
     pub marked: Option<MarkSummary>,
     /// Since when a prune has been due, with a backup unfinished all the time.
     pub kept_out: Option<Timestamp>,
-    /// The last complete extension of Object Lock, and the one that is in progress.
-    pub locks: LockState,
     /// The generation for which the last check could not confirm that this cluster owns the site, and what it found.
     pub owner: Option<(types::Generation, super::promotion::Owner)>,
     /// What the last sweep was not allowed to delete, and why.
     deferred: Option<String>,
     /// The bytes that the last sweep with any deletions has merely turned into noncurrent versions.
     bytes_noncurrent: u64,
+    /// An unused object that the site's credentials may not delete. It shows whether anyone else sweeps.
+    #[serde(skip_serializing_if = "is_default")]
+    pub undeleted: Option<Undeleted>,
+    /// Whether such an object has ever disappeared.
+    #[serde(skip_serializing_if = "is_default")]
+    is_swept_elsewhere: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Undeleted {
+    pub name: String,
+    /// The state time of the first attempt to delete it.
+    since: Timestamp,
 }
 
 /// The figures by which an automatic prune tells whether another mark could find anything.
@@ -65,21 +79,36 @@ impl SiteUpkeep {
         Ok(())
     }
 
-    /// Notes the space that a sweep has failed to free.
-    pub fn add_sweep(&mut self, sweep: &SweepReport) {
+    /// Notes the space that a sweep has failed to free, at the state time `now`. `is_gone` is about [`Self::undeleted`].
+    pub fn add_sweep(&mut self, sweep: &SweepReport, is_gone: bool, now: Timestamp) {
+        let has_deleted = sweep.deleted.objects > 0;
+        self.is_swept_elsewhere |= is_gone && !has_deleted;
+        let earlier = self.undeleted.take().filter(|_| !is_gone && !has_deleted);
+        self.undeleted = earlier.or_else(|| sweep.refused.clone().map(|name| Undeleted { name, since: now }));
         let bytes = rounded_bytes(sweep.deferred.bytes);
         self.deferred =
             sweep.deferral.as_ref().map(|reason| format!("the last prune could not delete {bytes}: {reason}"));
-        if sweep.deleted.objects > 0 {
+        if has_deleted {
             self.bytes_noncurrent = if sweep.is_versioned { sweep.deleted.bytes } else { 0 };
         }
     }
 
-    /// Returns the alert about space that deletions have not freed.
-    pub fn space_alert(&self, site: &str, has_object_lock: bool) -> Option<v1::Alert> {
-        let mut causes = Vec::from_iter(self.deferred.clone().map(Text::from));
+    /// Returns the alerts about space that prunes have not freed, at the state time `now`. That is only a notice while sweeps
+    /// with other credentials keep up.
+    pub fn space_alerts(&self, site: &str, has_object_lock: bool, now: Timestamp) -> Vec<v1::Alert> {
+        let is_unswept = |object: &Undeleted| !self.is_swept_elsewhere || object.since.plus(UNSWEPT_MAX) <= now;
+        let mut deferred = self.deferred.clone();
+        let refused = deferred.take_if(|_| self.undeleted.as_ref().is_some_and(is_unswept)).map(|cause| {
+            let summary = text!("Site {} needs regular sweeps with other credentials: {}.", Span::site(site), Text::from(cause));
+            AlertCode::DeletionRefused.alert(site, summary)
+        });
+        refused.into_iter().chain(self.space_notice(site, deferred, has_object_lock)).collect()
+    }
+
+    fn space_notice(&self, site: &str, deferred: Option<String>, has_object_lock: bool) -> Option<v1::Alert> {
+        let mut causes = Vec::from_iter(deferred.map(Text::from));
         let mut remedies = Vec::new();
-        if self.deferred.is_some() {
+        if !causes.is_empty() {
             remedies.extend(has_object_lock.then(Remedy::wait_for_locks));
             // A sweep works without the cluster, which learns of it only by its next prune.
             remedies.extend([Remedy::sweep_site(site), Remedy::prune_site(site)]);
@@ -145,5 +174,28 @@ impl SavedReplacement {
             state.propose(page.iter().fold(RecordUpdate::default(), delete)).await?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refused_deletions_are_a_warning_unless_another_sweep_keeps_up() {
+        let sweep = SweepReport { deferral: Some("denied".into()), refused: Some("objects/a".into()), ..Default::default() };
+        let mut upkeep = SiteUpkeep::default();
+        for (day, is_gone, expected) in [
+            (0, false, AlertCode::DeletionRefused),
+            (7, true, AlertCode::SpaceNotFreed),
+            (41, false, AlertCode::SpaceNotFreed),
+            (42, false, AlertCode::DeletionRefused),
+            (43, true, AlertCode::SpaceNotFreed),
+        ] {
+            let now = Timestamp::default().plus(Duration::from_hours(24 * day));
+            upkeep.add_sweep(&sweep, is_gone, now);
+            let codes = Vec::from_iter(upkeep.space_alerts("cloud", false, now).into_iter().map(|alert| alert.code));
+            assert_eq!(codes, [expected.name()], "day {day}");
+        }
     }
 }

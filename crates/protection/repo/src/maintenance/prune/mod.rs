@@ -13,6 +13,7 @@
 #![deny(clippy::wildcard_enum_match_arm, reason = "this module decides what is deleted")]
 
 mod commits;
+mod deleter;
 mod mark;
 mod repack;
 mod rewrite;

@@ -13,11 +13,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
-use site::{Site, SiteError};
-use types::{Epoch, ErrorKind, Timestamp};
+use site::SiteError;
+use types::{Epoch, Timestamp};
 
 use super::Amount;
 use super::commits::Commits;
+use super::deleter::{Deleter, Outcome, Refusal};
 use crate::error::unless_damaged;
 use crate::names::{MIRROR_PREFIX, Name};
 use crate::repository::Shared;
@@ -53,6 +54,8 @@ pub struct SweepReport {
     pub deferred: Amount,
     /// Why the first of these could not be deleted.
     pub deferral: Option<String>,
+    /// The object that the credentials were not allowed to delete, if they may delete none. The others were not tried.
+    pub refused: Option<String>,
     /// Whether the bucket keeps what was deleted, as noncurrent versions.
     pub is_versioned: bool,
 }
@@ -63,12 +66,6 @@ struct Garbage {
     except: BTreeSet<Name>,
     /// The backups whose journals are retained. Those may still grow, so they are kept as a whole.
     anchors: BTreeSet<Epoch>,
-}
-
-enum Outcome {
-    Deleted,
-    Waiting,
-    Deferred(String),
 }
 
 impl Garbage {
@@ -129,6 +126,7 @@ impl Repository {
         let unreferenced = &Garbage::of(&self.shared, head).await?;
         let commits = &Box::pin(Commits::read(&self.shared, options)).await?;
         let due = &Box::pin(Garbage::due(commits, head)).await?;
+        let deleter = &Deleter::new(site);
         let visit = |object: site::Listed| async move {
             let Some(name) = Name::of_copy(&object.name).filter(|name| unreferenced.contains(name)) else {
                 return Ok::<_, SiteError>(None);
@@ -140,7 +138,7 @@ impl Repository {
                     "{commit} does not authenticate, so what it needs is unknown: if it is a stray file, delete both copies"
                 )),
                 None if options.dry_run => Outcome::Deleted,
-                None => delete(site, &object.name).await?,
+                None => deleter.delete(&object.name).await?,
             };
             Ok(Some((outcome, object.size)))
         };
@@ -153,6 +151,10 @@ impl Repository {
             while let Some(outcome) = outcomes.try_next().await? {
                 outcome.into_iter().for_each(|(outcome, size)| report.add(outcome, size));
             }
+        }
+        if let Some(Refusal { name, reason }) = deleter.refusal().await {
+            report.refused = Some(name);
+            report.deferral = Some(reason);
         }
         // The deletions have succeeded, whatever becomes of this request.
         report.is_versioned =
@@ -206,8 +208,9 @@ impl Repository<Opened> {
             | Name::Footer(_) => false,
         };
         let site = &self.shared.site;
+        let deleter = &Deleter::new(site);
         let visit =
-            |object: site::Listed| async move { Ok::<_, SiteError>((delete(site, &object.name).await?, object.size)) };
+            |object: site::Listed| async move { Ok::<_, SiteError>((deleter.delete(&object.name).await?, object.size)) };
         let objects = list_all(site, String::new(), site.page_max())
             .try_filter(|object| std::future::ready(Name::of_copy(&object.name).is_some_and(is_deletable)));
         let mut outcomes = objects.map_ok(visit).try_buffer_unordered(REQUESTS_MAX).boxed();
@@ -241,13 +244,6 @@ async fn add_objects(runs: RunSet, names: &mut BTreeSet<Name>) -> Result<()> {
         names.insert(Name::Object(object.writer));
     }
     Ok(())
-}
-
-async fn delete(site: &Site, name: &str) -> Result<Outcome, SiteError> {
-    match site.delete(name).await {
-        Err(error) if error.kind() == ErrorKind::Denied => Ok(Outcome::Deferred(error.to_string())),
-        deleted => deleted.map(|()| Outcome::Deleted),
-    }
 }
 
 impl SweepReport {

@@ -133,7 +133,7 @@ pub fn print(job: &str, pruned: &v1::PruneReport, output: &mut Output) -> Result
         ("bytes_freed", json!(freed)),
     ];
     let deferral = pruned.deferral.clone();
-    let report = SweepReport { deleted, waiting, deferred, deferral, is_versioned: pruned.versioned };
+    let report = SweepReport { deleted, waiting, deferred, deferral, is_versioned: pruned.versioned, refused: None };
     show_sweep(lines, fields, &report, dry_run, output)
 }
 
@@ -145,7 +145,7 @@ fn show_sweep(
     dry_run: bool,
     output: &mut Output,
 ) -> Result<()> {
-    let SweepReport { deleted, waiting, deferred, deferral, is_versioned } = report;
+    let SweepReport { deleted, waiting, deferred, deferral, is_versioned, .. } = report;
     let caveat = if dry_run && deleted.objects > 0 { ", unless Object Lock or the credentials forbid it" } else { "" };
     lines.push(format!("deleted:  {}{caveat}", describe(*deleted)));
     if *is_versioned {
