@@ -177,7 +177,7 @@ impl Copying<'_> {
         let session @ ClaimedSite { record, .. } = self.lock.session;
         let site = record.id;
         self.lost = Verification::read(session.state(), record).await?.lost;
-        self.lost.extend(Box::pin(inventory.list_objects()).await?.lost.into_keys());
+        self.lost.extend(Box::pin(inventory.list_objects(&repo::UploadDates::default())).await?.lost.into_keys());
         let damaged = Box::pin(self.damaged_backups()).await?;
         let missing = missing_backups(&self.sources, inventory.backups(), &damaged, &policies)?;
         let is_base = |epoch: &Epoch| policies.iter().any(|policy| policy.target.base == Some(*epoch));

@@ -20,7 +20,7 @@ use namespace::View;
 use parking_lot::Mutex;
 use repo::mirror::Damage;
 use repo::names::{COMMITS_PREFIX, KEYS_PREFIX, MIRROR_PREFIX, Name};
-use repo::{CommitKind, Inventory, ObjectNumber, Opened, OwnerObject, RepoError, Repository};
+use repo::{CommitKind, Inventory, ObjectNumber, Opened, OwnerObject, RepoError, Repository, UploadDates};
 use serde::{Deserialize, Serialize};
 use site::settings::to_kit_url;
 use site::{Credentials, Site, SiteError};
@@ -341,9 +341,11 @@ impl Attempt<'_> {
         let head = older.as_ref().or(head.as_ref()).map(|head| head.name.as_str());
         let inventory = Box::pin(Inventory::open(new.site(), new.id(), new.keys(), head)).await;
         let inventory = inventory.map_err(|error| self.explain(error))?;
-        let (mut damage, _) = Box::pin(inventory.repair_metadata("", metadata_budget)).await?;
+        // The dates of a copy say nothing about its contents.
+        let dates = UploadDates::default();
+        let (mut damage, _) = Box::pin(inventory.repair_metadata("", metadata_budget, &dates)).await?;
         damage.retain(|damage| !damage.has_intact_copy && !known.damaged_metadata.contains(&damage.to_string()));
-        let mut lost = Box::pin(inventory.list_objects()).await.map_err(|error| self.explain(error))?.lost;
+        let mut lost = Box::pin(inventory.list_objects(&dates)).await.map_err(|error| self.explain(error))?.lost;
         lost.retain(|object, _| !known.lost.contains(object));
         damage.extend(lost.into_values());
         self.refuse_damage(&damage)?;
@@ -417,10 +419,9 @@ impl Attempt<'_> {
         let has_lock = Box::pin(self.check()).await?;
         self.claim(new, None).await?;
         SiteHistory::note_departure(context, from, !is_same_place(from, to)).await?;
-        // What has been read or locked at the old place says nothing about the new one.
+        // What has been read at the old place says nothing about the new one.
         let forget = |record: &mut Verification| {
             (record.data_read, record.pass, record.accepts_presence) = (None, None, false);
-            record.show_lock(None);
         };
         Verification::update(context, to, forget).await?;
         let current = mover.record(from.id).await?.settings;
@@ -477,7 +478,7 @@ async fn check_lock(context: &BackupContext, record: &types::Site, old: Option<&
     let before = if let Some(old) = old { old.default_lock().await? } else { None };
     let after = new.default_lock().await?;
     let needed = match before {
-        Some(before) if after.is_none_or(|after| after.mode < before.mode || after.period < before.period) => {
+        Some(before) if after.is_none_or(|after| !after.covers(before)) => {
             format!(" of at least {} in {:?} mode", policy::exact_duration(before.period), before.mode)
         }
         None if after.is_none() && context.state.peek(|view| SiteHistory::of(&view, record.id))?.has_object_lock => {

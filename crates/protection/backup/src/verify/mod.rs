@@ -5,7 +5,8 @@
 //! 1. Damaged copies of metadata are rewritten from their mirrors, and a lost head from the cluster's copy.
 //! 2. Missing and corrupt data objects ([`scan`]) are recorded in Raft, so that no worker deduplicates against them.
 //! 3. Their blocks are uploaded again from local replicas, and the new locations are committed.
-//! 4. The result is recorded in Raft ([`Verification`]), with the files that remain damaged.
+//! 4. The tiered blocks are compared with the tables and the granted keys, and their addresses are updated.
+//! 5. The result is recorded in Raft ([`Verification`]), with the files that remain damaged.
 //!
 //! A crash after step 2 leaves the record marked as suspect, and the [`VerificationTask`] repeats the verification.
 //!
@@ -36,6 +37,7 @@ use self::scan::{Findings, Scan};
 use crate::continuous::Journal;
 use crate::metrics::{Definition, Gauges};
 pub use crate::plan::resolve;
+use crate::sites::maintenance::session::ClaimedSite;
 use crate::sites::maintenance::{Result, tiered};
 use crate::sites::verification::{Checkpoint, RETRY_DELAY};
 pub use crate::sites::verification::{Drill, ReadData, Verification};
@@ -80,9 +82,15 @@ impl Maintainer {
         let target = if lost_head.is_some() { self.target(target.site.id).await? } else { target };
         let (target, mut found) = Box::pin(self.scan_head(target, read, progress)).await?;
         found.metadata.extend(lost_head);
+        // Before healing, which may fail. From now on, the locks of the former versions are not extended.
+        if found.overwritten > 0 && target.record.locks.accepted().is_some() {
+            let note = |record: &mut Verification| record.overwritten_objects = found.overwritten.max(record.overwritten_objects);
+            Verification::update(&self.context, &target.site, note).await?;
+        }
         progress.begin("healing");
         self.restart_journals(&target, &mut found).await?;
         let DamagedFiles { files, total, current, objects: mut lost } = Box::pin(self.heal(&target, &found)).await?;
+        found.tiered = Box::pin(self.verify_tiered(target.site.id)).await?;
         // No backup need use a tiered block, so its object may be missing from `lost`.
         let view = self.context.state.latest().await?;
         let suspects = found.lost.keys().copied().collect();
@@ -97,6 +105,10 @@ impl Maintainer {
             (record.suspected, record.failure, record.failed_read) = (None, None, None);
             (record.damaged_files, record.damaged_files_total) = (files.clone(), total);
             record.lost_tiered_bytes = lost_tiered_bytes;
+            record.missing_tiered_blocks = found.tiered.missing;
+            record.keyless_tiered_blocks = found.tiered.keyless;
+            record.watermark = found.watermark;
+            record.unread_rewrites = found.unread_rewrites;
             record.damaged_inodes.clone_from(&current);
             record.damaged_metadata.clone_from(&unrepaired);
             // The alert outlasts the verification that raised it, since the loss may have been an attack.
@@ -110,6 +122,28 @@ impl Maintainer {
         });
         let status = record.await?.status(&target.site);
         Ok(v1::VerifyReport { status: Some(status), ..found.report(&lost) })
+    }
+
+    /// Finds the tiered blocks that the nodes cannot read, and updates the addresses of those that have only moved.
+    async fn verify_tiered(&self, id: SiteId) -> Result<tiered::Survey> {
+        if !self.context.state.read(|view| view.tiered_usage()).await?.contains_key(&id) {
+            return Ok(tiered::Survey::default());
+        }
+        let session = Box::pin(ClaimedSite::open(self, id)).await?;
+        let view = session.view().await?;
+        let head = view.site(id)?.state.head;
+        let mut survey = Box::pin(tiered::survey(&session, view)).await;
+        let view = session.view().await?;
+        // A prune may have deleted the tables meanwhile.
+        if !survey.as_ref().is_ok_and(|found| found.keyless + found.missing == 0) && view.site(id)?.state.head != head {
+            survey = Box::pin(tiered::survey(&session, view)).await;
+        }
+        let survey = survey?;
+        // Until the sweep, a block without a key is still readable at its old address.
+        if survey.moved > 0 && survey.keyless == 0 {
+            Box::pin(tiered::update_addresses(&session)).await;
+        }
+        Ok(survey)
     }
 
     /// Rewrites the newest commit if the site has lost it, or supersedes it if its corrupt copies cannot be deleted.
@@ -285,9 +319,11 @@ impl Maintainer {
             }
             // A later time comes from a clock that was ahead.
             let latest_due = now.plus(record.period()).plus(namespace::TIME_SLACK);
+            // After a move or an adoption, the results are those of another place or another history.
+            let is_outdated = record.watermark.is_some_and(|mark| mark.generation < site.generation) && site.state.maintenance.is_none();
             if record.first_seen.is_none() {
                 Verification::update(&self.context, &site, |record| record.first_seen = Some(now)).await?;
-            } else if record.next_run().is_some_and(|due| due <= now || due > latest_due) {
+            } else if is_outdated || record.next_run().is_some_and(|due| due <= now || due > latest_due) {
                 if record.next_run().is_some_and(|due| now < due.plus(ABSENCE_MAX)) && self.is_away(&site).await {
                     continue;
                 }

@@ -2,7 +2,7 @@
 //!
 //! Every scan compares all data objects with a listing, which finds missing and truncated ones at one request per
 //! thousand. It then reads objects up to its budget, continuing the [`Pass`] of the previous scan, so that every byte is
-//! eventually read however small the budget is.
+//! eventually read however small the budget is. Objects that the listing shows as rewritten have a budget of their own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,12 +12,13 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use policy::Timetable;
 use repo::mirror::Damage;
-use repo::{Inventory, JournalFindings, ObjectNumber, ObjectRow, RepoError};
+use repo::{Inventory, JournalFindings, ObjectNumber, ObjectRow, RepoError, Rewrite, UploadDates, Watermark};
 use wire::v1;
 
 use super::Target;
 use crate::BackupContext;
 use crate::sites::maintenance::open_jobs_at;
+use crate::sites::maintenance::tiered::Survey;
 use crate::sites::verification::{Checkpoint, Pass, ReadData, Verification};
 
 /// A result whose error is a [`RepoError`], unless it names another.
@@ -27,6 +28,8 @@ type Result<T, E = RepoError> = std::result::Result<T, E>;
 const READS_MAX: usize = 4;
 /// Metadata and journal entries each have their own budget: as much as was asked for data, plus this many bytes.
 const METADATA_BUDGET: u64 = 256 << 20;
+/// The bytes of rewritten objects that a scan reads even with a lower budget. A tool may have rewritten all of them.
+const REWRITES_BUDGET_MIN: u64 = 2 << 30;
 /// For how long a scan gives way to backups. It must end before the next is due, even during a backup that takes weeks.
 const WAIT_MAX: Duration = Duration::from_hours(12);
 /// Findings that a report names.
@@ -48,6 +51,14 @@ pub(super) struct Findings {
     pub completed: Option<Checkpoint>,
     /// The data objects that are known to be archived.
     pub archived: u64,
+    /// For the next scan.
+    pub watermark: Option<Watermark>,
+    /// The rewritten data objects that the budget did not cover.
+    pub unread_rewrites: usize,
+    /// The rewritten data objects that have turned out to be corrupt.
+    pub overwritten: usize,
+    /// The tiered blocks, after healing.
+    pub tiered: Survey,
 }
 
 impl Findings {
@@ -61,13 +72,26 @@ impl Findings {
     pub fn report(&self, unhealed: &BTreeSet<ObjectNumber>) -> v1::VerifyReport {
         let metadata = self.metadata.iter().map(|damage| (damage, damage.is_repaired));
         let objects = self.lost.iter().map(|(object, damage)| (damage, !unhealed.contains(object)));
-        let findings = metadata.chain(objects).take(FINDINGS_MAX).map(|(damage, healed)| v1::VerifyFinding {
+        let tiered = self.tiered_damage();
+        let findings = tiered.iter().map(|damage| (damage, false)).chain(metadata).chain(objects).take(FINDINGS_MAX).map(|(damage, healed)| v1::VerifyFinding {
             name: damage.name.clone(),
             problem: damage.reason.clone(),
             healed,
         });
-        let findings_total = (self.metadata.len() + self.lost.len()) as u64;
+        let findings_total = (tiered.len() + self.metadata.len() + self.lost.len()) as u64;
         v1::VerifyReport { findings: findings.collect(), findings_total, ..self.counts.clone() }
+    }
+
+    fn tiered_damage(&self) -> Vec<Damage> {
+        let Survey { keyless, missing, .. } = self.tiered;
+        let causes = [(keyless, "the nodes lack their keys"), (missing, "not in the repository")];
+        let damage = |(blocks, reason): (usize, &str)| Damage {
+            name: format!("tiered blocks ({blocks})"),
+            reason: reason.to_owned(),
+            has_intact_copy: false,
+            is_repaired: false,
+        };
+        causes.into_iter().filter(|(blocks, _)| *blocks > 0).map(damage).collect()
     }
 }
 
@@ -85,29 +109,36 @@ impl Scan<'_> {
         let record = &self.target.record;
         let budget = read.of(2 * self.inventory.runs().iter().map(|run| run.size).sum::<u64>());
         let allowance = if read == ReadData::NOTHING { 0 } else { METADATA_BUDGET };
-        let repair = self.inventory.repair_metadata(&record.metadata_cursor, budget.saturating_add(allowance));
+        let dates = &Box::pin(self.inventory.upload_dates(record.watermark, self.target.checkpoint.time)).await?;
+        let repair = self.inventory.repair_metadata(&record.metadata_cursor, budget.saturating_add(allowance), dates);
         let (metadata, metadata_cursor) = Box::pin(repair).await?;
         let mut found = Findings { metadata, metadata_cursor, pass: record.pass.clone(), ..Findings::default() };
-        Box::pin(self.objects(read, &mut found)).await?;
+        Box::pin(self.objects(read, dates, &mut found)).await?;
         self.progress.begin("checking journals");
         // Journals have a budget of their own, because they expire long before a pass would reach them.
         let budget = if read == ReadData::Percent(100.0) { u64::MAX } else { read.of(found.counts.bytes) };
-        let journals = self.inventory.verify_journals(&self.target.checksums, budget.saturating_add(allowance), budget);
+        let journals = self.inventory.verify_journals(&self.target.checksums, budget.saturating_add(allowance), budget, dates);
         found.journals = Box::pin(journals).await?;
         found.metadata.append(&mut found.journals.damage);
         Ok(found)
     }
 
-    async fn objects(&self, read: ReadData, found: &mut Findings) -> Result<()> {
+    async fn objects(&self, read: ReadData, dates: &UploadDates, found: &mut Findings) -> Result<()> {
         self.progress.begin("listing objects");
-        let listing = Box::pin(self.inventory.list_objects()).await?;
+        let listing = Box::pin(self.inventory.list_objects(dates)).await?;
         (found.counts.objects, found.counts.bytes, found.lost) = (listing.objects, listing.bytes, listing.lost);
         let budget = read.of(listing.bytes);
         self.progress.begin_transfer("reading", budget.min(listing.bytes));
         let new =
             || Pass { started: self.target.checkpoint.clone(), next: ObjectNumber(0), last: listing.last, archived: 0 };
         let pass = found.pass.take().filter(|_| budget < listing.bytes).unwrap_or_else(new);
-        let next = Box::pin(self.read_objects(&pass, budget, found)).await?;
+        let rewrites = first_rewrites(&listing.rewritten, budget.max(REWRITES_BUDGET_MIN));
+        let mut suspects = self.target.record.lost.clone();
+        suspects.extend(rewrites.iter().map(|rewrite| rewrite.number));
+        let next = Box::pin(self.read_objects(&pass, budget, &suspects, found)).await?;
+        found.watermark = dates.watermark(&listing.rewritten, rewrites.len(), listing.last, self.target.checkpoint.time);
+        found.unread_rewrites = listing.rewritten.len() - rewrites.len();
+        found.overwritten = rewrites.iter().filter(|rewrite| found.lost.contains_key(&rewrite.number)).count();
         let archived = pass.archived + found.counts.objects_archived;
         // Listings do not show all archive tiers, so only the end of a pass proves that fewer objects are archived.
         let earlier = next.map_or(0, |_| self.target.record.archived_objects);
@@ -121,9 +152,9 @@ impl Scan<'_> {
         Ok(())
     }
 
-    /// Reads the next objects of a pass, and those known to be corrupt in case they have been put back. Returns the first
-    /// object that the budget did not cover.
-    async fn read_objects(&self, pass: &Pass, mut budget: u64, found: &mut Findings) -> Result<Option<ObjectNumber>> {
+    /// Reads the next objects of a pass, and the `suspects`: those that have been rewritten, or were corrupt and may have been put
+    /// back. Returns the first object that the budget did not cover.
+    async fn read_objects(&self, pass: &Pass, mut budget: u64, suspects: &BTreeSet<ObjectNumber>, found: &mut Findings) -> Result<Option<ObjectNumber>> {
         let mut rows = self.inventory.scan::<ObjectRow>().await?;
         let mut reads = Vec::new();
         let mut next = None;
@@ -131,11 +162,11 @@ impl Scan<'_> {
             let is_due = (pass.next..=pass.last).contains(&row.number);
             if is_due && budget == 0 {
                 next.get_or_insert(row.number);
-                if self.target.record.lost.last() < Some(&row.number) {
+                if suspects.last() < Some(&row.number) {
                     break;
                 }
             }
-            let is_wanted = (is_due && budget > 0) || self.target.record.lost.contains(&row.number);
+            let is_wanted = (is_due && budget > 0) || suspects.contains(&row.number);
             if is_wanted && !found.lost.contains_key(&row.number) {
                 budget = budget.saturating_sub(if is_due { row.size } else { 0 });
                 reads.push(row);
@@ -180,4 +211,17 @@ impl Scan<'_> {
         }
         Ok(())
     }
+}
+
+/// Returns as many of the sorted `rewrites` as fill a budget in bytes, and all that have the same date as the last of those.
+fn first_rewrites(rewrites: &[Rewrite], mut budget: u64) -> &[Rewrite] {
+    let mut count = 0;
+    for same_date in rewrites.chunk_by(|one, next| one.date == next.date) {
+        if budget == 0 {
+            break;
+        }
+        budget = budget.saturating_sub(same_date.iter().map(|rewrite| rewrite.size).sum());
+        count += same_date.len();
+    }
+    rewrites.split_at(count).0
 }

@@ -226,15 +226,21 @@ pub(crate) async fn list_first(site: &Site, prefix: &str, limit: usize) -> Resul
 
 /// Like [`list`], for the names that sort after `after`, if it is given.
 pub(crate) async fn list_after(site: &Site, prefix: &str, after: Option<&str>) -> Result<Sizes, SiteError> {
+    Ok(sizes(list_copies(site, prefix, after).await?.into_iter()))
+}
+
+/// Like [`list_after`], but returns each copy as the store lists it, also under a foreign name.
+pub(crate) async fn list_copies(site: &Site, prefix: &str, after: Option<&str>) -> Result<Vec<site::Listed>, SiteError> {
     let [primary, mirror] = ["", MIRROR_PREFIX].map(|copy| {
         let after = after.map(|after| format!("{copy}{after}"));
         requests::list_after(site, format!("{copy}{prefix}"), after, site.page_max()).try_collect::<Vec<_>>()
     });
-    let (primary, mirror) = futures::try_join!(primary, mirror)?;
-    Ok(sizes(primary.into_iter().chain(mirror)))
+    let (mut copies, mirror) = futures::try_join!(primary, mirror)?;
+    copies.extend(mirror);
+    Ok(copies)
 }
 
-fn sizes(objects: impl Iterator<Item = site::Listed>) -> Sizes {
+pub(crate) fn sizes(objects: impl Iterator<Item = site::Listed>) -> Sizes {
     let mut sizes = Sizes::new();
     for object in objects {
         if let Some(name) = Name::of_copy(&object.name) {

@@ -1,7 +1,7 @@
 //! Grants the nodes the keys of the objects that tiering needs. The site's private key stays in this process
 //! (docs/protocols/protection-backups.md#tiering-keys).
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use client::{Client, FilePath, LastLink};
@@ -26,6 +26,13 @@ pub struct Needed {
     pub snapshot: Option<SnapshotId>,
     /// Whether blocks that have replicas are ignored. The root directory then stands for all tiered blocks.
     pub tiered_only: bool,
+}
+
+impl Needed {
+    /// Selects all tiered blocks.
+    pub fn tiered() -> Self {
+        Self { roots: vec![Lin::ROOT], snapshot: None, tiered_only: true }
+    }
 }
 
 /// Options that unlock a site's private key, if the nodes lack keys.
@@ -110,6 +117,23 @@ impl TieringKeyOptions {
         let repository = open_registered(site, &objects, unlock).await?;
         let missing = || CliError::usage("the repository was opened without its private key");
         repository.private_key().cloned().ok_or_else(missing)
+    }
+}
+
+/// Grants the keys that the nodes lack for the data that is tiered to a site, as after a revert to before a prune. A failure is
+/// only a warning, because verification reports what remains unreadable.
+pub async fn grant_for_tiered_data(site: SiteId, kit: &Path, client: &Client, format: Format) {
+    let grant = async {
+        let sites = client.tiering_status().await?.sites;
+        if !sites.iter().any(|status| status.site == site.0 && status.has_tiering_key) {
+            return Ok(());
+        }
+        let keys = TieringKeyOptions { kit: vec![kit.to_owned()], ..TieringKeyOptions::default() };
+        keys.grant(&[site], &Needed::tiered(), client, format).await
+    };
+    let granted: Result<()> = Box::pin(grant).await;
+    if let Err(error) = granted {
+        warn_of(format, error.warning("the nodes may lack keys of tiered data"));
     }
 }
 

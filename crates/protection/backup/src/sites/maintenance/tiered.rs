@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use control::StateError;
 use namespace::View;
-use repo::{BlockAddress, Inventory, Location, ObjectNumber, ObjectRow, Roots, SecondRecipient, Table};
-use types::{BlockId, BlockLocation, CloudCopy, Condition, NewLocation, Operation, RecordUpdate, Relocation, SiteId};
+use repo::{BlockAddress, Inventory, KeyedDigest, Location, ObjectNumber, ObjectRow, Roots, SecondRecipient, Table, Writer};
+use types::{BlockId, BlockLocation, CloudCopy, Condition, NewLocation, Operation, RecordUpdate, Relocation, RepositoryId, SiteId};
 
 use super::session::ClaimedSite;
 use super::{MaintenanceError, Result};
-use crate::sites::{GrantedKey, TieringKey, Verification, unfinished};
+use crate::sites::{GrantedKey, ReadKey, TieringKey, Verification, unfinished};
 
 /// Blocks read per page, and relocated per operation.
 const PAGE: usize = 1024;
@@ -137,6 +137,86 @@ pub(crate) async fn locate(
         }
     }
     Ok((objects, missing))
+}
+
+/// The numbers of tiered blocks that cannot be read at their recorded addresses, according to a site's tables.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Survey {
+    /// Those that a lookup finds elsewhere.
+    pub moved: usize,
+    /// Those that are only in objects for which the nodes have no key.
+    pub keyless: usize,
+    /// Those that no table lists.
+    pub missing: usize,
+}
+
+/// Compares the blocks that are tiered to a site with the head of the same `view`. They differ if the cluster has been reverted
+/// to before a prune, because the addresses and keys that the prune recorded are then lost.
+pub(crate) async fn survey(session: &ClaimedSite, view: View) -> Result<Survey> {
+    let types::Site { id, repository, .. } = session.record;
+    let head = view.site(id)?.state.head;
+    let head = session.site_head().read::<MaintenanceError>(head.as_ref()).await?;
+    let reads_all = ReadKey::is_granted(&view, repository)?;
+    let inventory = Inventory::at(session.repository(), head);
+    let mut copies = Copies { inventory, view: view.clone(), repository, reads_all, readable: BTreeMap::new() };
+    let mut blocks = TieredBlocks::of(view, Some(id)).await?;
+    let mut survey = Survey::default();
+    let mut suspects = BTreeSet::new();
+    while let Some(page) = blocks.next().await? {
+        for (_, copy) in page {
+            let known = BlockAddress::decode(&copy.address);
+            let current = if let Some(known) = &known { copies.readable(known.location).await? } else { None };
+            if known.is_none_or(|known| Some(known.object.writer) != current) {
+                suspects.insert(session.keys.keyed(&copy.digest));
+            }
+        }
+        if suspects.len() >= LOOKUPS_MAX || blocks.is_done {
+            Box::pin(copies.classify(std::mem::take(&mut suspects), &mut survey)).await?;
+        }
+    }
+    Ok(survey)
+}
+
+/// The copies of blocks in one commit, and the nodes' keys at that time.
+struct Copies {
+    inventory: Inventory,
+    view: View,
+    repository: RepositoryId,
+    /// Whether the nodes have the private key.
+    reads_all: bool,
+    readable: BTreeMap<ObjectNumber, Option<Writer>>,
+}
+
+impl Copies {
+    /// Returns the object that a location is in, if the tables list it and the nodes have a key of it.
+    async fn readable(&mut self, location: Location) -> Result<Option<Writer>> {
+        if let Some(known) = self.readable.get(&location.object) {
+            return Ok(*known);
+        }
+        let mut readable = None;
+        if let Some(BlockAddress { object, .. }) = self.inventory.address(location).await? {
+            let view = self.view.clone();
+            let repository = self.repository;
+            let salt = object.salt;
+            let has_key = self.reads_all || runtime::blocking(move || GrantedKey::any_of(&view, repository, salt)).await?;
+            readable = has_key.then_some(object.writer);
+        }
+        self.readable.insert(location.object, readable);
+        Ok(readable)
+    }
+
+    async fn classify(&mut self, digests: BTreeSet<KeyedDigest>, survey: &mut Survey) -> Result<()> {
+        let found = Box::pin(self.inventory.find_blocks(&digests)).await?;
+        survey.missing += digests.len() - found.len();
+        for rows in found.into_values() {
+            let mut has_key = false;
+            for row in rows {
+                has_key |= self.readable(row.location).await?.is_some();
+            }
+            *(if has_key { &mut survey.moved } else { &mut survey.keyless }) += 1;
+        }
+        Ok(())
+    }
 }
 
 /// Updates the addresses of the tiered blocks that were repacked, or whose object is lost. If that fails, their reads need a lookup until the

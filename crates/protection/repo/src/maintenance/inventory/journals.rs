@@ -6,12 +6,12 @@ use std::sync::Arc;
 use futures::TryStreamExt;
 use site::Listed;
 
-use super::Inventory;
+use super::{Inventory, UploadDates};
 use crate::mirror::Damage;
-use crate::names::{Interval, JournalId, Name, OBJECTS_PREFIX};
+use crate::names::{Interval, JOURNAL_PREFIX, JournalId, Name, OBJECTS_PREFIX};
 use crate::repository::verify::Verifier;
 use crate::requests::{check_size, list_all};
-use crate::{Chain, JournalEntry, Journals, ObjectReader, Result};
+use crate::{Chain, JournalEntry, Journals, ObjectReader, Result, Writer};
 
 /// What the two copies of an entry count against the budget, in bytes. Their requests cost about as much as such a download.
 const ENTRY_COST: u64 = 8 << 10;
@@ -31,11 +31,13 @@ impl Inventory {
     /// Lists all journals with their objects. Reads about `entry_budget` bytes of entries, newest journal first, and about
     /// `budget` bytes of their objects. Also reads the entries of a journal if the listing shows damage among them, or does not
     /// match the [checksum](JournalEntry::checksum) of its objects, which `checksums` has under the journal's revision.
+    /// Of the entries that it reads, it also reads the rewritten objects.
     pub async fn verify_journals(
         &self,
         checksums: &BTreeMap<u64, u64>,
         mut entry_budget: u64,
         mut budget: u64,
+        dates: &UploadDates,
     ) -> Result<JournalFindings> {
         let site = &self.shared.site;
         let Some(head) = &self.head else { return Ok(JournalFindings::default()) };
@@ -51,7 +53,8 @@ impl Inventory {
             entry_budget = entry_budget.saturating_sub(last.number.saturating_mul(ENTRY_COST));
             let verify = async {
                 let chain = Box::pin(journals.read_with(last, Some(Verifier::replacing(&self.shared)))).await?;
-                Box::pin(self.verify_objects(listed, &chain, &mut budget)).await
+                let rewritten = Box::pin(self.rewritten_in(tail.journal, &listed, &chain, dates)).await?;
+                Box::pin(self.verify_objects(listed, &chain, &rewritten, &mut budget)).await
             };
             let Err(error) = verify.await else { continue };
             let Some((name, reason)) = error.finding() else { return Err(error) };
@@ -63,7 +66,28 @@ impl Inventory {
         Ok(found)
     }
 
-    async fn verify_objects(&self, listed: Vec<Listed>, chain: &Chain, budget: &mut u64) -> Result<()> {
+    /// Returns the objects of a journal that are dated after their entries.
+    async fn rewritten_in(&self, journal: JournalId, listed: &[Listed], chain: &Chain, dates: &UploadDates) -> Result<BTreeSet<Writer>> {
+        let dated = listed.iter().filter_map(|object| Some((Name::of_copy(&object.name)?.writer()?, object.modified?)));
+        let recent: BTreeMap<Writer, i64> = dated.filter(|(_, date)| *date > dates.floor()).collect();
+        if recent.is_empty() {
+            return Ok(BTreeSet::new());
+        }
+        let site = &self.shared.site;
+        let JournalId { generation, anchor, revision } = journal;
+        let prefix = format!("{JOURNAL_PREFIX}{:016x}-{:016x}-{revision:016x}-", generation.0, anchor.0);
+        let mut listing = list_all(site, prefix, site.page_max());
+        let mut entries = BTreeMap::new();
+        while let Some(entry) = listing.try_next().await? {
+            if let Some((Name::Journal(interval), date)) = Name::of_copy(&entry.name).zip(entry.modified) {
+                entries.insert(interval.number, date);
+            }
+        }
+        let rewritten = chain.objects.iter().filter(|(number, object)| recent.get(&object.writer) > entries.get(number));
+        Ok(rewritten.map(|(_, object)| object.writer).collect())
+    }
+
+    async fn verify_objects(&self, listed: Vec<Listed>, chain: &Chain, rewritten: &BTreeSet<Writer>, budget: &mut u64) -> Result<()> {
         let site = &self.shared.site;
         let sizes: BTreeMap<String, u64> = listed.into_iter().map(|object| (object.name, object.size)).collect();
         for (_, object) in &chain.objects {
@@ -71,7 +95,7 @@ impl Inventory {
             if sizes.get(&name) != Some(&object.size) {
                 check_size(site, &name, object.size, "a journal").await?;
             }
-            if *budget == 0 {
+            if *budget == 0 && !rewritten.contains(&object.writer) {
                 continue;
             }
             *budget = budget.saturating_sub(object.size);

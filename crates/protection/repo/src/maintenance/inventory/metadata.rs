@@ -1,6 +1,8 @@
 //! Verifies both copies of the metadata, and replaces a damaged copy with the intact one.
 
-use super::Inventory;
+use std::collections::BTreeSet;
+
+use super::{Inventory, UploadDates};
 use crate::error::unless_damaged;
 use crate::mirror::{self, Damage, Sizes};
 use crate::names::{COMMITS_PREFIX, Name, STATE_PREFIX, TABLES_PREFIX};
@@ -25,8 +27,8 @@ impl Inventory {
     /// Repairs the metadata, and returns the damage found and the next cursor.
     ///
     /// Bootstrap, keys, owners and manifests are always read. Commits, runs and states are read if a listing shows that a
-    /// copy is missing or truncated, and otherwise in rotation: about `budget` bytes, starting after `cursor`.
-    pub async fn repair_metadata(&self, cursor: &str, mut budget: u64) -> Result<(Vec<Damage>, String)> {
+    /// copy is missing, truncated or rewritten, and otherwise in rotation: about `budget` bytes, starting after `cursor`.
+    pub async fn repair_metadata(&self, cursor: &str, mut budget: u64, dates: &UploadDates) -> Result<(Vec<Damage>, String)> {
         let verifier = Verifier::replacing(&self.shared);
         let mut cursor = cursor.to_owned();
         Box::pin(verifier.headers()).await?;
@@ -35,14 +37,17 @@ impl Inventory {
             unless_damaged(verifier.hashed(manifest.name().to_string(), manifest.hash).await)?;
         }
         let mut sizes = Sizes::new();
+        let mut rewritten = BTreeSet::new();
         for prefix in [COMMITS_PREFIX, STATE_PREFIX, TABLES_PREFIX] {
-            sizes.extend(mirror::list(&self.shared.site, prefix).await?);
+            let copies = mirror::list_copies(&self.shared.site, prefix, None).await?;
+            rewritten.extend(copies.iter().filter_map(|copy| name_if_rewritten(copy, dates)));
+            sizes.extend(mirror::sizes(copies.into_iter()));
         }
         let mut items = items(head, &sizes);
         items.sort_by_cached_key(|item| (item.name <= cursor, item.name.clone()));
         items.retain(|item| {
             if budget == 0 {
-                return sizes.get(&item.name) != Some(&[Some(item.size); 2]);
+                return sizes.get(&item.name) != Some(&[Some(item.size); 2]) || rewritten.contains(&item.name);
             }
             budget = budget.saturating_sub(2 * (item.size + REQUEST_COST));
             cursor.clone_from(&item.name);
@@ -61,6 +66,12 @@ impl Inventory {
         }
         Ok((self.shared.damage.take(), cursor))
     }
+}
+
+fn name_if_rewritten(copy: &site::Listed, dates: &UploadDates) -> Option<String> {
+    let name = Name::of_copy(&copy.name)?;
+    let (Name::Run { writer, .. } | Name::State(writer)) = name else { return None };
+    dates.is_metadata_rewritten(writer, copy.modified?).then(|| name.to_string())
 }
 
 fn items(head: &Head, sizes: &Sizes) -> Vec<Item> {

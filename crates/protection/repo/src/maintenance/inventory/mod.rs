@@ -3,11 +3,13 @@
 //! Deduplication and healing look blocks up here. Verification compares the [`objects`] with the site, repairs the
 //! [`metadata`], and names the [`files`] that lost data. Only [`Inventory::read_block`] needs the private key.
 
+mod dates;
 mod files;
 mod journals;
 mod metadata;
 mod objects;
 
+pub use dates::{Rewrite, UploadDates, Watermark};
 pub use files::{DamagedFile, DamagedFiles};
 pub use journals::JournalFindings;
 pub use objects::ObjectListing;

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use site::LIST_LIMIT_MAX;
 
-use super::Inventory;
+use super::{Inventory, Rewrite, UploadDates};
 use crate::error::unless_damaged;
 use crate::mirror::Damage;
 use crate::requests::{REQUESTS_MAX, check_size, try_all};
@@ -31,11 +31,13 @@ pub struct ObjectListing {
     pub last: ObjectNumber,
     /// Those that are missing or have the wrong size.
     pub lost: BTreeMap<ObjectNumber, Damage>,
+    /// The others that have been written again, oldest first, unless they are archived.
+    pub rewritten: Vec<Rewrite>,
 }
 
 impl Inventory {
     /// Compares all objects with a listing, at one request per thousand.
-    pub async fn list_objects(&self) -> Result<ObjectListing> {
+    pub async fn list_objects(&self, dates: &UploadDates) -> Result<ObjectListing> {
         let mut scan = self.scan::<ObjectRow>().await?;
         let mut listing = ObjectListing::default();
         let mut rows = Vec::new();
@@ -45,10 +47,11 @@ impl Inventory {
             listing.last = row.number;
             rows.push(row);
             if rows.len() == COMPARED_MAX {
-                self.compare(std::mem::take(&mut rows), &mut listing).await?;
+                self.compare(std::mem::take(&mut rows), dates, &mut listing).await?;
             }
         }
-        self.compare(rows, &mut listing).await?;
+        self.compare(rows, dates, &mut listing).await?;
+        listing.rewritten.sort_unstable();
         Ok(listing)
     }
 
@@ -66,7 +69,7 @@ impl Inventory {
             let step = rows.len().div_ceil(REQUESTS_MAX).max(1);
             listing.lost.extend(self.lost_among(rows.into_iter().rev().step_by(step).collect()).await?);
         } else {
-            self.compare(rows, &mut listing).await?;
+            self.compare(rows, &UploadDates::default(), &mut listing).await?;
         }
         Ok(listing.lost.into_keys().collect())
     }
@@ -88,10 +91,14 @@ impl Inventory {
         Ok(try_all(reads).await?.into_iter().flatten().flatten().collect())
     }
 
-    /// Adds the lost and archived objects among `rows` to `listing`.
-    async fn compare(&self, mut rows: Vec<ObjectRow>, listing: &mut ObjectListing) -> Result<()> {
+    /// Adds the lost, archived and rewritten objects among `rows` to `listing`.
+    async fn compare(&self, mut rows: Vec<ObjectRow>, dates: &UploadDates, listing: &mut ObjectListing) -> Result<()> {
         let sizes = rows.iter().map(|row| (row.writer, row.size)).collect();
-        let Presence { unlisted, archived } = Presence::of(&self.shared.site, sizes).await?;
+        let Presence { unlisted, archived, recent } = Presence::with_dates_after(&self.shared.site, sizes, dates.floor()).await?;
+        for row in &rows {
+            let date = recent.get(&row.writer).filter(|date| dates.is_object_rewritten(row.number, **date));
+            listing.rewritten.extend(date.map(|&date| Rewrite { date, number: row.number, size: row.size }));
+        }
         rows.retain(|row| unlisted.contains(&row.writer));
         listing.archived += archived.len() as u64;
         listing.lost.extend(self.lost_among(rows).await?);

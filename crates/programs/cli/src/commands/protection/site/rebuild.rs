@@ -15,7 +15,7 @@ use wire::v1;
 
 use super::SiteOptions;
 use crate::commands::cluster::job;
-use crate::commands::protection::tiering_keys::{Needed, TieringKeyOptions};
+use crate::commands::protection::tiering_keys::{Needed, TieringKeyOptions, grant_for_tiered_data};
 use crate::commands::recovery::repo::open::read_kit;
 use crate::ui::confirmation::Confirmation;
 use crate::ui::passphrase::{PassphraseSource, Prompt};
@@ -83,9 +83,8 @@ impl Rebuild {
         if self.detach {
             return Err(CliError::usage("the job is detached"));
         }
-        let needed = Needed { roots: vec![types::Lin::ROOT], snapshot: None, tiered_only: true };
         let keys = TieringKeyOptions { kit: self.kit.clone(), passphrase: PassphraseSource::default() };
-        keys.grant(&[types::SiteId(site.site)], &needed, client, format).await
+        keys.grant(&[types::SiteId(site.site)], &Needed::tiered(), client, format).await
     }
 
     async fn request(&self, client: &Client) -> Result<v1::RebuildRequest> {
@@ -164,6 +163,7 @@ impl Adopt {
             .await?;
         let options = SiteOptions { credentials_file, profile, instance_role, ..SiteOptions::default() };
         adopt(&client, &kit, options, trust_address).await?;
+        grant_for_tiered_data(site.id, &kit, &client, invocation.output.format()).await;
         let before = site;
         let site = client.get_site(&name).await?;
         if site.generation > before.generation {

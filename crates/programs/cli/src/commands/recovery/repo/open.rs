@@ -83,7 +83,7 @@ pub struct SiteSelector {
     site: Option<String>,
     /// Select the site by its recovery kit instead
     #[arg(long, value_name = "FILE")]
-    kit: Option<PathBuf>,
+    pub kit: Option<PathBuf>,
 }
 
 impl SiteSelector {

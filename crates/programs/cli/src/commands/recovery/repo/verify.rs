@@ -7,6 +7,7 @@ use wire::v1::read_data::Amount;
 
 use crate::commands::cluster::job;
 use crate::commands::cluster::status::repositories;
+use crate::commands::protection::tiering_keys::grant_for_tiered_data;
 use crate::ui::{Output, text};
 use crate::{CliError, Invocation, Result};
 
@@ -41,6 +42,9 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
         let status = client.schedule_verification(request).await?;
         let line = format!("verification of site {}: {}", status.site, repositories::schedule(&status));
         return output.result(line, &repositories::value(&status));
+    }
+    if let Some(kit) = &arguments.site.kit {
+        grant_for_tiered_data(types::SiteId(site), kit, &client, output.format()).await;
     }
     let started = client.verify(v1::VerifyRequest { site, read_data }).await?;
     Box::pin(job::follow(&started, arguments.detach, &client, output)).await
