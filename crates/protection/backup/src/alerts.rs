@@ -94,10 +94,15 @@ fn unreachable(site: &str) -> v1::Alert {
 
 /// Adds a backup to the remedies of an alert about a site, because only a backup shows that the site works again.
 fn ending_with_backup(alert: v1::Alert, view: &View, site: SiteId) -> Result<v1::Alert, StateError> {
+    let remedies = alert.typed_remedies().into_iter().chain(backups_to(view, site)?);
+    Ok(alert.with_remedies(remedies))
+}
+
+/// Returns the remedies that start the active policies of a site.
+fn backups_to(view: &View, site: SiteId) -> Result<Vec<Remedy>, StateError> {
     let policies = view.policies()?.into_iter();
     let active = policies.filter(|policy| policy.target(site).is_some() && !policy.spec.schedule.paused);
-    let remedies = alert.typed_remedies().into_iter().chain(active.map(|policy| Remedy::run_backup(policy.spec.name)));
-    Ok(alert.with_remedies(remedies))
+    Ok(active.map(|policy| Remedy::run_backup(policy.spec.name)).collect())
 }
 
 fn of_sites(view: &View) -> Result<Vec<v1::Alert>, StateError> {
@@ -115,12 +120,16 @@ fn of_sites(view: &View) -> Result<Vec<v1::Alert>, StateError> {
             alerts.push(if alert.is(AlertCode::SiteFull) { ending_with_backup(alert, view, site.id)? } else { alert });
         }
         let upkeep = SiteUpkeep::of(view, site.id)?;
-        alerts.extend(upkeep.space_alert(&site.name, history.has_object_lock));
+        alerts.extend(upkeep.space_alerts(&site.name, history.has_object_lock, view.state_time()));
         alerts.extend(upkeep.prune_alert(&site.name, &view.policies_at(site.id)?, view.state_time()));
         let verification = Verification::of(view, &site)?;
-        // Each commit makes the leader try again, which it otherwise does only after some minutes.
-        let unextended = verification.lock_alert(&site.name);
-        alerts.extend(unextended.map(|alert| ending_with_backup(alert, view, site.id)).transpose()?);
+        // A recovery copies the record, but nothing checks the locks of a site that it has not adopted.
+        if !site.is_read_only() {
+            // Each commit makes the leader try again, which it otherwise does only after some minutes.
+            let unextended = verification.lock_alert(&site.name);
+            alerts.extend(unextended.map(|alert| ending_with_backup(alert, view, site.id)).transpose()?);
+            alerts.extend(verification.protection_alert(&site.name, view.state_time(), backups_to(view, site.id)?));
+        }
         let mut problems = verification.problems(&site.name);
         problems.extend(space.damage(&site.name));
         if !problems.is_empty() {

@@ -59,7 +59,9 @@ pub use journal::{Chain, JournalCursor, JournalEntry, Journals};
 pub use maintenance::check::{
     CheckDepth, CheckOptions, CheckReport, Finding, RowFinding, Uncommitted, check_without_key,
 };
-pub use maintenance::inventory::{DamagedFile, DamagedFiles, Inventory, JournalFindings, ObjectListing, TableScan};
+pub use maintenance::inventory::{
+    DamagedFile, DamagedFiles, Inventory, JournalFindings, ObjectListing, Rewrite, TableScan, UploadDates, Watermark,
+};
 pub use maintenance::prune::{
     Amount, Batch, Batches, LocalBlock, LocalBlocks, Prune, PruneOptions, PruneReport, Replacement, Rewritten, Roots,
     SecondRecipient, SweepOptions, SweepReport,
@@ -67,9 +69,9 @@ pub use maintenance::prune::{
 pub use presence::Presence;
 pub use read::{Block, BlockReader, Fallback, ReadOptions, ReadOutcome};
 pub use repository::{
-    Backup, FileRows, Listed, LockCheck, LockCursor, LockExtension, LockState, LostBackup, NewPassphrase,
+    Backup, FileRows, Listed, LockCheck, LockCursor, LockExtension, LockFailure, LockState, LostBackup, NewPassphrase,
     NewRepository, NewSite, Opened, Preflight, RebuildOptions, Rebuilt, Repository, RowStream, StoredKey, Unlock,
-    adopt, check_owner, newest_commit,
+    Weakening, adopt, check_owner, newest_commit,
 };
 pub use tables::rows::{
     BlockRow, EntryRecord, EntryRow, ExtentRecord, ExtentRow, InodeRecord, InodeRow, KeyedDigest, Location,

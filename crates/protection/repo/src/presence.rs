@@ -29,7 +29,11 @@ impl Presence {
     }
 
     /// Like [`Self::of`], and notes the objects that were stored after `time`.
-    pub(crate) async fn with_dates_after(site: &Site, mut objects: Vec<(Writer, u64)>, time: i64) -> Result<Self, SiteError> {
+    pub(crate) async fn with_dates_after(
+        site: &Site,
+        mut objects: Vec<(Writer, u64)>,
+        time: i64,
+    ) -> Result<Self, SiteError> {
         objects.sort_unstable();
         let parts = objects.chunks(site.page_max().saturating_mul(PAGES_PER_LISTING));
         let listings: Vec<_> = parts.map(|part| Self::list(site, part, time)).collect();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use types::problem::Span;
+use types::problem::{Span, Text};
 use types::{ErrorKind, Timestamp, text};
 
 use crate::{Operation, Result, Site, SiteError};
@@ -29,12 +29,19 @@ pub struct Lock {
 }
 
 /// The retention that a bucket gives to each new object.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DefaultLock {
     /// Who can lift it.
     pub mode: LockMode,
     /// How long it lasts.
     pub period: Duration,
+}
+
+impl DefaultLock {
+    /// Returns whether neither its mode nor its period is weaker than that of `other`.
+    pub fn covers(self, other: Self) -> bool {
+        self.mode >= other.mode && self.period >= other.period
+    }
 }
 
 impl Site {
@@ -52,26 +59,33 @@ impl Site {
     /// store can change. Returns the mode that the object has now.
     ///
     /// # Errors
-    /// [`SiteError::NotFound`], or the request failed.
+    /// [`SiteError::NotFound`], the credentials may not read the retention, or a request failed.
     pub async fn extend_lock(&self, name: &str, lock: Lock) -> Result<LockMode> {
         let current = self.lock_of(name).await?;
         let lock = current.map_or(lock, |current| Lock { until: current.until.max(lock.until), ..current });
         if current != Some(lock) {
             self.backend().set_lock(name, lock).await?;
         }
+        // A store hides a retention that the credentials may not read, instead of refusing the request.
+        if current.is_none() && self.lock_of(name).await?.is_none() {
+            return Err(self.denial(Operation::GetLock, name, text!("the credentials may not read its retention")));
+        }
         Ok(lock.mode)
     }
 
     /// Fails if an object is locked. The store would accept its deletion, but only hide it behind a delete marker.
-    pub(crate) async fn check_unlocked(&self, name: &str) -> Result<()> {
+    pub async fn check_unlocked(&self, name: &str) -> Result<()> {
         let Some(Lock { until, .. }) = self.lock_of(name).await? else { return Ok(()) };
         if until.seconds < runtime::Clock::real().wall().seconds {
             return Ok(());
         }
-        let reason = Box::new(text!("it is locked until {}", Span::value(format_time(until))).into());
+        Err(self.denial(Operation::Delete, name, text!("it is locked until {}", Span::value(format_time(until)))))
+    }
+
+    fn denial(&self, operation: Operation, name: &str, reason: Text) -> SiteError {
         let site = self.url().to_owned();
-        let name = name.to_owned();
-        Err(SiteError::Request { site, name, operation: Operation::Delete, kind: ErrorKind::Denied, reason })
+        let reason = Box::new(reason.into());
+        SiteError::Request { site, name: name.to_owned(), operation, kind: ErrorKind::Denied, reason }
     }
 }
 

@@ -123,6 +123,7 @@ const WAYS: &[(&[Action], Way)] = &[
     (&[A::ListPolicyJobs], open("Show the backups", "Backups/List", "/jobs?policy={policy.id}")),
     (&[A::TestSite], call("Test the site", "Sites/Test")),
     (&[A::VerifySite], call("Verify the site", "Verification/Verify")),
+    (&[A::AcceptProtection], call("Accept the protection", "Verification/AcceptProtection")),
     (&[A::EnlargeSite], open("Show the space at the sites", "Catalog/ListRetained", "/space/sites")),
     (&[A::PruneSite], call("Free the space", "Repositories/Prune")),
     (&[A::PruneSiteNow], call("Free the space now", "Repositories/Prune")),
@@ -353,6 +354,10 @@ async fn change(page: &Page, client: &Client, remedy: &Remedy) -> Result<()> {
             client.pause_policy(&value::<String>(remedy, "policy")?, false).await?;
         }
         Some(Action::TestSite) => test_site(client, &value::<String>(remedy, "site")?).await?,
+        Some(Action::AcceptProtection) => {
+            let site = id(page, argument(remedy, "site")?).await?;
+            client.accept_protection(v1::AcceptProtectionRequest { site }).await?;
+        }
         Some(Action::EndStandbyTest) => {
             page.api().restores().end_test(v1::EndTestRequest {}).await?;
         }

@@ -6,6 +6,7 @@ pub(crate) mod bandwidth;
 mod granted_keys;
 mod head;
 pub(crate) mod history;
+mod lock_alerts;
 pub(crate) mod maintenance;
 mod moves;
 mod open;

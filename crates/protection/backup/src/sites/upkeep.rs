@@ -99,7 +99,8 @@ impl SiteUpkeep {
         let is_unswept = |object: &Undeleted| !self.is_swept_elsewhere || object.since.plus(UNSWEPT_MAX) <= now;
         let mut deferred = self.deferred.clone();
         let refused = deferred.take_if(|_| self.undeleted.as_ref().is_some_and(is_unswept)).map(|cause| {
-            let summary = text!("Site {} needs regular sweeps with other credentials: {}.", Span::site(site), Text::from(cause));
+            let summary =
+                text!("Site {} needs regular sweeps with other credentials: {}.", Span::site(site), Text::from(cause));
             AlertCode::DeletionRefused.alert(site, summary)
         });
         refused.into_iter().chain(self.space_notice(site, deferred, has_object_lock)).collect()
@@ -183,7 +184,8 @@ mod tests {
 
     #[test]
     fn refused_deletions_are_a_warning_unless_another_sweep_keeps_up() {
-        let sweep = SweepReport { deferral: Some("denied".into()), refused: Some("objects/a".into()), ..Default::default() };
+        let sweep =
+            SweepReport { deferral: Some("denied".into()), refused: Some("objects/a".into()), ..Default::default() };
         let mut upkeep = SiteUpkeep::default();
         for (day, is_gone, expected) in [
             (0, false, AlertCode::DeletionRefused),

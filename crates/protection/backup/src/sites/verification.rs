@@ -6,12 +6,12 @@ use std::time::Duration;
 use control::{By, State, StateError};
 use futures::future::BoxFuture;
 use namespace::{StoreError, View};
-use repo::{DamagedFile, ObjectNumber};
+use repo::{DamagedFile, LockState, ObjectNumber, Watermark};
 use serde::{Deserialize, Serialize};
 use types::encoding::is_default;
 use types::problem::{Problem, Remedy, Span};
 use types::{Epoch, Lin, Record, SetId, Timestamp, text};
-use wire::{AlertCode, InvalidMessage, v1};
+use wire::{InvalidMessage, v1};
 
 use crate::BackupContext;
 
@@ -118,7 +118,7 @@ pub struct Verification {
     pub lost_tiered_bytes: u64,
     /// When and why a read of a tiered block failed, if one has since the last verification.
     pub failed_read: Option<(Timestamp, String)>,
-    /// The tiered blocks that the last rebuild could not bring back.
+    /// The tiered blocks that the last rebuild or verification did not find in the repository.
     pub missing_tiered_blocks: usize,
     /// The policies whose backups were all lost, and that no rebuild has copied since.
     pub lost_policies: BTreeSet<String>,
@@ -138,15 +138,21 @@ pub struct Verification {
     /// The data objects that are known to be archived.
     #[serde(skip_serializing_if = "is_default")]
     pub archived_objects: u64,
-    /// The earliest expiry of Object Lock on what the retained backups need.
+    /// The tiered blocks whose copies the nodes have no key for.
     #[serde(skip_serializing_if = "is_default")]
-    pub locked_until: Option<Timestamp>,
-    /// Why the last attempt to extend it failed, if it did.
+    pub keyless_tiered_blocks: usize,
+    /// Tells the next verification which objects have been rewritten since the last.
     #[serde(skip_serializing_if = "is_default")]
-    pub lock_failure: Option<String>,
-    /// The weakest mode of the locks that `locked_until` describes.
+    pub watermark: Option<Watermark>,
+    /// The rewritten data objects that the last verification has left to later ones.
     #[serde(skip_serializing_if = "is_default")]
-    pub lock_mode: Option<site::LockMode>,
+    pub unread_rewrites: usize,
+    /// The data objects that were overwritten with other content under Object Lock, until an administrator accepts that.
+    #[serde(skip_serializing_if = "is_default")]
+    pub overwritten_objects: usize,
+    /// What is known about Object Lock.
+    #[serde(skip_serializing_if = "is_default")]
+    pub locks: LockState,
 }
 
 impl Record for Verification {
@@ -182,9 +188,11 @@ impl Default for Verification {
             drills_failed: 0,
             accepts_presence: false,
             archived_objects: 0,
-            locked_until: None,
-            lock_failure: None,
-            lock_mode: None,
+            keyless_tiered_blocks: 0,
+            watermark: None,
+            unread_rewrites: 0,
+            overwritten_objects: 0,
+            locks: LockState::default(),
         }
     }
 }
@@ -285,7 +293,10 @@ impl Verification {
 
     /// Returns whether there may be damage beyond the files that the record lists.
     pub(crate) const fn is_suspect(&self) -> bool {
-        self.suspected.is_some() || self.failure.is_some() || !self.damaged_metadata.is_empty()
+        self.suspected.is_some()
+            || self.failure.is_some()
+            || !self.damaged_metadata.is_empty()
+            || self.unread_rewrites > 0
     }
 
     /// Returns the newest backup of a policy whose objects have all been read, or listed if that is accepted. Returns `None`
@@ -296,17 +307,6 @@ impl Verification {
         checked.as_ref().filter(|_| is_intact && self.archived_objects == 0)?.backups.get(policy).copied()
     }
 
-    /// Sets the weakest lock that the status shows.
-    pub(crate) fn show_lock(&mut self, lock: Option<site::Lock>) {
-        (self.locked_until, self.lock_mode) = lock.map(|lock| (lock.until, lock.mode)).unzip();
-    }
-
-    pub(crate) fn lock_alert(&self, site: &str) -> Option<v1::Alert> {
-        let reason = Span::detail(self.lock_failure.as_ref()?);
-        let summary = text!("The locks on the objects at site {} were not extended: {}.", Span::site(site), reason);
-        Some(AlertCode::LocksNotExtended.alert(site, summary))
-    }
-
     /// Describes what needs attention at the site of this name.
     pub(crate) fn problems(&self, site: &str) -> Vec<Problem> {
         let verify = || Remedy::verify_site(site);
@@ -315,22 +315,9 @@ impl Verification {
         let files = self.damaged_files_total;
         let lost =
             (files > 0).then(|| text!("files that are lost from some backups and cannot be healed: {}", files).into());
-        let bytes = self.lost_tiered_bytes;
-        let tiered = (bytes > 0).then(|| {
-            text!("{} bytes of tiered data are in lost or damaged objects: save what is readable", bytes)
-                .remedy(Remedy::recall_files())
-        });
-        let read = self
-            .failed_read
-            .as_ref()
-            .map(|(_, reason)| text!("a read of tiered data failed: {}", Span::detail(reason)).remedy(verify()));
-        let blocks = self.missing_tiered_blocks;
-        let missing = (blocks > 0).then(|| {
-            text!(
-                "{} tiered blocks are missing: recall or delete their files, then repeat the rebuild",
-                Span::value(blocks)
-            )
-            .remedy(Remedy::rebuild_site(site))
+        let rewritten = (self.unread_rewrites > 0).then(|| {
+            text!("{} objects have been written again, and may have changed", Span::value(self.unread_rewrites))
+                .remedy(Remedy::verify_site_data(site))
         });
         let head = self.lost_head.as_ref().map(|name| {
             text!(
@@ -346,8 +333,33 @@ impl Verification {
                 .remedy(Remedy::repeat_drill(site))
         });
         let metadata = self.damaged_metadata.iter().map(Problem::opaque);
-        let damage = [suspected, lost, tiered, read, missing, head, drill].into_iter().flatten().chain(metadata);
-        failure.chain(damage).map(|problem| problem.or_code(wire::ErrorCode::Verification)).collect()
+        let damage = [suspected, lost].into_iter().chain(self.tiering_problems(site)).chain([rewritten, head, drill]);
+        failure
+            .chain(damage.flatten())
+            .chain(metadata)
+            .map(|problem| problem.or_code(wire::ErrorCode::Verification))
+            .collect()
+    }
+
+    fn tiering_problems(&self, site: &str) -> [Option<Problem>; 4] {
+        let bytes = self.lost_tiered_bytes;
+        let lost = (bytes > 0).then(|| {
+            text!("{} bytes of tiered data are in lost or damaged objects: save what is readable", bytes)
+                .remedy(Remedy::recall_files())
+        });
+        let read = self.failed_read.as_ref().map(|(_, reason)| {
+            text!("a read of tiered data failed: {}", Span::detail(reason)).remedy(Remedy::verify_site(site))
+        });
+        let missing = (self.missing_tiered_blocks > 0).then(|| {
+            text!("{} tiered blocks are missing: recall or delete their files", Span::value(self.missing_tiered_blocks))
+                .remedy(Remedy::recall_files())
+                .remedy(Remedy::verify_site(site))
+        });
+        let keyless = (self.keyless_tiered_blocks > 0).then(|| {
+            text!("the nodes lack the keys of {} tiered blocks", Span::value(self.keyless_tiered_blocks))
+                .remedy(Remedy::verify_with_kit(site))
+        });
+        [keyless, lost, read, missing]
     }
 
     /// Returns the record as the API presents it.
@@ -361,6 +373,7 @@ impl Verification {
         };
         let drill =
             |Drill { time, paths, bytes, failure }| v1::Drill { time: Some(time.into()), paths, bytes, failure };
+        let lock = self.locks.weakest(site.generation).filter(|_| site.state.head.is_some());
         v1::SiteVerification {
             site: site.name.clone(),
             interval: Some(wire::duration_message(self.interval)),
@@ -377,8 +390,8 @@ impl Verification {
             drills_failed: self.drills_failed,
             accepts_presence: self.accepts_presence,
             archived_objects: self.archived_objects,
-            locked_until: self.locked_until.map(Into::into),
-            lock_mode: self.lock_mode.map(|mode| mode.to_string()).unwrap_or_default(),
+            locked_until: lock.map(|lock| lock.until.into()),
+            lock_mode: lock.map(|lock| lock.mode.to_string()).unwrap_or_default(),
             pass_duration: self.pass_duration().map(wire::duration_message),
         }
     }

@@ -84,7 +84,9 @@ impl Maintainer {
         found.metadata.extend(lost_head);
         // Before healing, which may fail. From now on, the locks of the former versions are not extended.
         if found.overwritten > 0 && target.record.locks.accepted().is_some() {
-            let note = |record: &mut Verification| record.overwritten_objects = found.overwritten.max(record.overwritten_objects);
+            let note = |record: &mut Verification| {
+                record.overwritten_objects = found.overwritten.max(record.overwritten_objects)
+            };
             Verification::update(&self.context, &target.site, note).await?;
         }
         progress.begin("healing");
@@ -320,7 +322,8 @@ impl Maintainer {
             // A later time comes from a clock that was ahead.
             let latest_due = now.plus(record.period()).plus(namespace::TIME_SLACK);
             // After a move or an adoption, the results are those of another place or another history.
-            let is_outdated = record.watermark.is_some_and(|mark| mark.generation < site.generation) && site.state.maintenance.is_none();
+            let is_outdated = record.watermark.is_some_and(|mark| mark.generation < site.generation)
+                && site.state.maintenance.is_none();
             if record.first_seen.is_none() {
                 Verification::update(&self.context, &site, |record| record.first_seen = Some(now)).await?;
             } else if is_outdated || record.next_run().is_some_and(|due| due <= now || due > latest_due) {

@@ -73,11 +73,14 @@ impl Findings {
         let metadata = self.metadata.iter().map(|damage| (damage, damage.is_repaired));
         let objects = self.lost.iter().map(|(object, damage)| (damage, !unhealed.contains(object)));
         let tiered = self.tiered_damage();
-        let findings = tiered.iter().map(|damage| (damage, false)).chain(metadata).chain(objects).take(FINDINGS_MAX).map(|(damage, healed)| v1::VerifyFinding {
-            name: damage.name.clone(),
-            problem: damage.reason.clone(),
-            healed,
-        });
+        let findings =
+            tiered.iter().map(|damage| (damage, false)).chain(metadata).chain(objects).take(FINDINGS_MAX).map(
+                |(damage, healed)| v1::VerifyFinding {
+                    name: damage.name.clone(),
+                    problem: damage.reason.clone(),
+                    healed,
+                },
+            );
         let findings_total = (tiered.len() + self.metadata.len() + self.lost.len()) as u64;
         v1::VerifyReport { findings: findings.collect(), findings_total, ..self.counts.clone() }
     }
@@ -117,7 +120,8 @@ impl Scan<'_> {
         self.progress.begin("checking journals");
         // Journals have a budget of their own, because they expire long before a pass would reach them.
         let budget = if read == ReadData::Percent(100.0) { u64::MAX } else { read.of(found.counts.bytes) };
-        let journals = self.inventory.verify_journals(&self.target.checksums, budget.saturating_add(allowance), budget, dates);
+        let journals =
+            self.inventory.verify_journals(&self.target.checksums, budget.saturating_add(allowance), budget, dates);
         found.journals = Box::pin(journals).await?;
         found.metadata.append(&mut found.journals.damage);
         Ok(found)
@@ -136,7 +140,8 @@ impl Scan<'_> {
         let mut suspects = self.target.record.lost.clone();
         suspects.extend(rewrites.iter().map(|rewrite| rewrite.number));
         let next = Box::pin(self.read_objects(&pass, budget, &suspects, found)).await?;
-        found.watermark = dates.watermark(&listing.rewritten, rewrites.len(), listing.last, self.target.checkpoint.time);
+        found.watermark =
+            dates.watermark(&listing.rewritten, rewrites.len(), listing.last, self.target.checkpoint.time);
         found.unread_rewrites = listing.rewritten.len() - rewrites.len();
         found.overwritten = rewrites.iter().filter(|rewrite| found.lost.contains_key(&rewrite.number)).count();
         let archived = pass.archived + found.counts.objects_archived;
@@ -154,7 +159,13 @@ impl Scan<'_> {
 
     /// Reads the next objects of a pass, and the `suspects`: those that have been rewritten, or were corrupt and may have been put
     /// back. Returns the first object that the budget did not cover.
-    async fn read_objects(&self, pass: &Pass, mut budget: u64, suspects: &BTreeSet<ObjectNumber>, found: &mut Findings) -> Result<Option<ObjectNumber>> {
+    async fn read_objects(
+        &self,
+        pass: &Pass,
+        mut budget: u64,
+        suspects: &BTreeSet<ObjectNumber>,
+        found: &mut Findings,
+    ) -> Result<Option<ObjectNumber>> {
         let mut rows = self.inventory.scan::<ObjectRow>().await?;
         let mut reads = Vec::new();
         let mut next = None;

@@ -230,7 +230,11 @@ pub(crate) async fn list_after(site: &Site, prefix: &str, after: Option<&str>) -
 }
 
 /// Like [`list_after`], but returns each copy as the store lists it, also under a foreign name.
-pub(crate) async fn list_copies(site: &Site, prefix: &str, after: Option<&str>) -> Result<Vec<site::Listed>, SiteError> {
+pub(crate) async fn list_copies(
+    site: &Site,
+    prefix: &str,
+    after: Option<&str>,
+) -> Result<Vec<site::Listed>, SiteError> {
     let [primary, mirror] = ["", MIRROR_PREFIX].map(|copy| {
         let after = after.map(|after| format!("{copy}{after}"));
         requests::list_after(site, format!("{copy}{prefix}"), after, site.page_max()).try_collect::<Vec<_>>()

@@ -53,7 +53,15 @@ impl Overlay {
         blocking(move || {
             files.create_dirs(&dir)?;
             let site = Site::open(&format!("file://{}", dir.display()))?;
-            Ok(Self { interval, runs: Vec::new(), former_objects: Vec::new(), site, choice: OnceLock::new(), files, dir })
+            Ok(Self {
+                interval,
+                runs: Vec::new(),
+                former_objects: Vec::new(),
+                site,
+                choice: OnceLock::new(),
+                files,
+                dir,
+            })
         })
         .await
     }

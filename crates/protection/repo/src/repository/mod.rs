@@ -18,7 +18,7 @@ pub(crate) mod verify;
 
 pub use backup::Backup;
 pub use list::{Listed, LostBackup, newest_commit};
-pub use locks::{LockCheck, LockCursor, LockExtension, LockState};
+pub use locks::{LockCheck, LockCursor, LockExtension, LockFailure, LockState, Weakening};
 pub use open::{NewRepository, NewSite, Opened, Unlock};
 pub use owner::{adopt, check_owner};
 pub use passphrases::{NewPassphrase, StoredKey};

@@ -158,6 +158,7 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "repo verify cloud --read-data 5%", &["bytes_read", "errors", "objects"]),
     (1, "repo heal --kit DIR/kit --quick", &["blocks_healed", "blocks_lost"]),
     (1, "repo drill --kit DIR/kit --max-bytes 1MiB", &["bytes", "passed", "paths", "site"]),
+    (1, "site accept-protection cloud", &["lock_mode", "locked_until", "name"]),
     (1, "site usage cloud", &["stored_bytes", "total", "work"]),
     (1, "site adopt cloud --kit DIR/kit", &["generation", "name"]),
     (1, "repo find --kit DIR/kit second", &["backups", "path", "policy", "size"]),

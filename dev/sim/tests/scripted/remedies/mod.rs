@@ -96,7 +96,8 @@ remedy_tests! {
         sites::moved_site_gets_a_new_kit: KitOutdated;
         sites::bucket_gets_locks_that_are_extended: NoObjectLock, LocksNotExtended;
         sites::prune_gets_its_turn: PruneOverdue;
-        sites::space_is_freed_with_other_credentials: SpaceNotFreed;
+        sites::space_is_freed_with_other_credentials: DeletionRefused, SpaceNotFreed;
+        sites::weakened_protection_is_restored_or_accepted: ProtectionWeakened;
 
         standbys::standby_is_tested_and_promoted: ClusterStandby, StandbyTesting;
         standbys::lagging_standby_gets_its_policy_back: StandbyLagging;

@@ -11,7 +11,7 @@ use types::problem::Action;
 use wire::AlertCode;
 
 use super::admin::{Admin, MIB, ONE_BLOCK, form, jump_clocks, restart};
-use crate::backup::bucket::{Bucket, Refusal, Request};
+use crate::backup::bucket::{Bucket, Hidden, Refusal, Request};
 use crate::cluster::runbooks::corrupt_replica;
 use crate::support::files_under;
 
@@ -222,15 +222,39 @@ pub fn prune_gets_its_turn() {
 pub fn space_is_freed_with_other_credentials() {
     let (cluster, admin) = form(1, "");
     let bucket = admin.protect_in_bucket();
-    leave_garbage(&admin);
-    bucket.refuse(|request| (request.operation == Operation::Delete).then_some(Refusal::Denied));
-    admin.ok("repo prune cloud --grace 0s");
-    let alert = admin.sees(AlertCode::SpaceNotFreed);
-    // Without the option, a prune would have tried to delete only after the grace period, which a sweep observes too.
-    jump_clocks(&cluster, 25);
-    bucket.accept_all();
-    alert.run(Action::SweepSite);
-    assert!(stored_bytes(&bucket) < MIB);
-    alert.run(Action::PruneSite);
-    alert.assert_cured(|| stored_bytes(&bucket) < MIB);
+    // Once there has been a sweep, the warning becomes a notice.
+    for code in [AlertCode::DeletionRefused, AlertCode::SpaceNotFreed] {
+        leave_garbage(&admin);
+        bucket.refuse(|request| (request.operation == Operation::Delete).then_some(Refusal::Denied));
+        admin.ok("repo prune cloud --grace 0s");
+        let alert = admin.sees(code);
+        // Without the option, a prune would have tried to delete only after the grace period, which a sweep observes too.
+        jump_clocks(&cluster, 25);
+        bucket.accept_all();
+        alert.run(Action::SweepSite);
+        assert!(stored_bytes(&bucket) < MIB, "{code:?}");
+        alert.run(Action::PruneSite);
+        alert.assert_cured(|| stored_bytes(&bucket) < MIB);
+    }
+}
+
+pub fn weakened_protection_is_restored_or_accepted() {
+    let (_cluster, admin) = form(1, "");
+    let bucket = admin.protect_in_bucket();
+    let is_claimed = || admin.row("status")["sites"][0]["locked_until"].is_string();
+    bucket.set_default_lock(30);
+    admin.ok("backup run p");
+    eventually("the locks", is_claimed);
+    bucket.hide(Hidden::All);
+    admin.ok("backup run p");
+    let alert = admin.sees(AlertCode::ProtectionWeakened);
+    alert.by_hand(Action::RestoreObjectLock, || bucket.hide(Hidden::Nothing));
+    alert.run(Action::RunBackup);
+    alert.assert_cured(is_claimed);
+
+    bucket.set_default_lock(7);
+    admin.ok("backup run p");
+    let alert = admin.sees(AlertCode::ProtectionWeakened);
+    alert.run(Action::AcceptProtection);
+    alert.assert_cured(is_claimed);
 }

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use control::{StateError, Supervisor, Task};
 use namespace::View;
-use repo::{LockCheck, LockExtension, RepoError};
+use repo::{LockCheck, LockExtension, LockFailure, LockState, RepoError};
 use runtime::Clock;
-use types::SiteId;
+use site::{Operation, SiteError};
+use types::{ErrorKind, SiteId};
 
 use super::session::ClaimedSite;
 use super::{Maintainer, MaintenanceError, Result};
-use crate::sites::upkeep::SiteUpkeep;
 use crate::sites::{SiteHistory, Verification};
 
 /// The longest time between two looks at a site's locks. The shortest retention is a day.
@@ -39,12 +39,11 @@ impl Task for ObjectLockTask {
     }
 }
 
-/// Includes a site that has lost its default retention, until its status no longer shows a lock or a failure.
+/// Includes a site that has lost its default retention, until that has been accepted.
 fn locked_sites(view: View) -> Result<BTreeMap<SiteId, ()>, StateError> {
     let mut sites = BTreeMap::new();
     for site in view.sites()?.into_iter().filter(|site| !site.is_read_only()) {
-        let is_shown = |record: Verification| record.locked_until.is_some() || record.lock_failure.is_some();
-        if SiteHistory::of(&view, site.id)?.has_object_lock || is_shown(Verification::of(&view, &site)?) {
+        if SiteHistory::of(&view, site.id)?.has_object_lock || Verification::of(&view, &site)?.locks.needs_checks() {
             sites.insert(site.id, ());
         }
     }
@@ -57,10 +56,14 @@ impl Maintainer {
         let read = move |view: View| view.site(id);
         loop {
             let site = state.read_local(read).await?;
-            let failure = Box::pin(self.extend_locks(id)).await.err().map(|error| error.to_string());
-            Verification::update(&self.context, &site, |record| record.lock_failure.clone_from(&failure)).await?;
-            // Each commit and each move ends the wait, because the bucket's retention may have changed.
-            let is_same = |now: types::Site| now.state.head == site.state.head && now.generation == site.generation;
+            let failure = Box::pin(self.extend_locks(id)).await.err().as_ref().map(describe);
+            Verification::update(&self.context, &site, |record| record.locks.set_failure(failure.clone())).await?;
+            // A commit, a move and new credentials each end the wait, because the bucket's retention may have changed.
+            let is_same = |now: types::Site| {
+                now.state.head == site.state.head
+                    && now.generation == site.generation
+                    && now.credentials == site.credentials
+            };
             let due = clock.now() + if failure.is_none() { CHECK_INTERVAL } else { RETRY_INTERVAL };
             while clock.now() < due && is_same(state.read_local(read).await?) {
                 clock.sleep(self.options.poll * 5).await;
@@ -72,14 +75,15 @@ impl Maintainer {
     async fn extend_locks(&self, id: SiteId) -> Result<()> {
         let session = Box::pin(ClaimedSite::open(self, id)).await?;
         match session.check_owner().await {
-            Err(MaintenanceError::Repository(RepoError::Fenced { .. })) => return session.show_lock(None).await,
+            Err(MaintenanceError::Repository(RepoError::Fenced { .. })) => {
+                return session.update_locks(LockState::forget_extensions).await.map(drop);
+            }
             result => result?,
         }
         let Some(mut extension) = Box::pin(session.check_locks()).await? else { return Ok(()) };
         loop {
             let cursor = extension.advance().await?;
-            let save = |record: &mut SiteUpkeep| record.locks.record(session.record.generation, &cursor);
-            SiteUpkeep::update(session.state(), id, save).await?;
+            session.update_locks(|locks| locks.record(session.record.generation, &cursor)).await?;
             if cursor.is_at_end() {
                 // The default retention may have been lowered meanwhile. A further extension waits for the next check.
                 return Box::pin(session.check_locks()).await.map(drop);
@@ -88,24 +92,35 @@ impl Maintainer {
     }
 }
 
+fn describe(error: &MaintenanceError) -> LockFailure {
+    let is_refusal = matches!(
+        error,
+        MaintenanceError::Repository(RepoError::Site(SiteError::Request {
+            operation: Operation::GetLock | Operation::SetLock,
+            kind: ErrorKind::Denied,
+            ..
+        }))
+    );
+    LockFailure { reason: error.to_string(), is_refusal }
+}
+
 impl ClaimedSite {
-    /// Records and shows the weakest lock, and returns the extension that is due. The status is right from here on,
+    /// Records the weakest lock, and returns the extension that is due. The status is right from here on,
     /// however long that extension takes and even if it fails.
     async fn check_locks(&self) -> Result<Option<LockExtension>> {
-        let types::Site { id, generation, .. } = self.record;
+        let generation = self.record.generation;
         let time = self.maintainer.context.now();
         let repository = Box::pin(self.repository().list()).await?;
         let default = self.site.default_lock().await?;
         let check = LockCheck { time, generation, default, sample: repository.sample_locks().await? };
-        SiteUpkeep::update(self.state(), id, |record| record.locks.observe(&check)).await?;
-        let locks = self.state().read(move |view| SiteUpkeep::of(&view, id)).await?.locks;
-        self.show_lock(locks.weakest().filter(|_| repository.head().is_some())).await?;
+        let locks = self.update_locks(|locks| locks.observe(&check)).await?;
         let Some((cursor, default)) = locks.due(&check).zip(default) else { return Ok(None) };
         Ok(Some(Box::pin(LockExtension::open(&repository, cursor, default.mode)).await?))
     }
 
-    async fn show_lock(&self, lock: Option<site::Lock>) -> Result<()> {
-        Verification::update(&self.maintainer.context, &self.record, |record| record.show_lock(lock)).await?;
-        Ok(())
+    async fn update_locks(&self, change: impl Fn(&mut LockState) + Send + Sync) -> Result<LockState> {
+        Ok(Verification::update(&self.maintainer.context, &self.record, |record| change(&mut record.locks))
+            .await?
+            .locks)
     }
 }

@@ -5,8 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use control::StateError;
 use namespace::View;
-use repo::{BlockAddress, Inventory, KeyedDigest, Location, ObjectNumber, ObjectRow, Roots, SecondRecipient, Table, Writer};
-use types::{BlockId, BlockLocation, CloudCopy, Condition, NewLocation, Operation, RecordUpdate, Relocation, RepositoryId, SiteId};
+use repo::{
+    BlockAddress, Inventory, KeyedDigest, Location, ObjectNumber, ObjectRow, Roots, SecondRecipient, Table, Writer,
+};
+use types::{
+    BlockId, BlockLocation, CloudCopy, Condition, NewLocation, Operation, RecordUpdate, Relocation, RepositoryId,
+    SiteId,
+};
 
 use super::session::ClaimedSite;
 use super::{MaintenanceError, Result};
@@ -198,7 +203,8 @@ impl Copies {
             let view = self.view.clone();
             let repository = self.repository;
             let salt = object.salt;
-            let has_key = self.reads_all || runtime::blocking(move || GrantedKey::any_of(&view, repository, salt)).await?;
+            let has_key =
+                self.reads_all || runtime::blocking(move || GrantedKey::any_of(&view, repository, salt)).await?;
             readable = has_key.then_some(object.writer);
         }
         self.readable.insert(location.object, readable);

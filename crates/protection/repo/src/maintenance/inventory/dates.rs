@@ -58,7 +58,8 @@ impl Inventory {
     pub async fn upload_dates(&self, known: Option<Watermark>, now: Timestamp) -> Result<UploadDates> {
         let Some(head) = &self.head else { return Ok(UploadDates::default()) };
         let generation = head.commit.writer.generation;
-        let mut dates = UploadDates { pruned: head.manifest.pruned, head: head.commit.number, ..UploadDates::default() };
+        let mut dates =
+            UploadDates { pruned: head.manifest.pruned, head: head.commit.number, ..UploadDates::default() };
         for copy in mirror::list_copies(&self.shared.site, COMMITS_PREFIX, None).await? {
             if let Some((Name::Commit { number, writer }, date)) = Name::of_copy(&copy.name).zip(copy.modified)
                 && writer.generation == generation
@@ -70,7 +71,8 @@ impl Inventory {
         dates.backups.extend(head.manifest.backups.iter().map(|backup| (backup.epoch, backup.number)));
         // A date in the future comes from a clock that was ahead.
         let latest = dates.commits.values().copied().fold(now.seconds, i64::max);
-        let applies = |known: &Watermark| known.generation == generation && known.commit <= dates.head && known.date <= latest;
+        let applies =
+            |known: &Watermark| known.generation == generation && known.commit <= dates.head && known.date <= latest;
         let first = dates.commits.values().min();
         let first = first.map(|&date| Watermark { generation, date, commit: 0, last_object: ObjectNumber(0) });
         dates.known = known.filter(applies).or(first);
@@ -118,7 +120,13 @@ impl UploadDates {
 
     /// Returns the watermark of a verification that began at `now`, and has read the first `read` of the sorted `rewrites`.
     /// `last_object` is the largest number that it has listed.
-    pub fn watermark(&self, rewrites: &[Rewrite], read: usize, last_object: ObjectNumber, now: Timestamp) -> Option<Watermark> {
+    pub fn watermark(
+        &self,
+        rewrites: &[Rewrite],
+        read: usize,
+        last_object: ObjectNumber,
+        now: Timestamp,
+    ) -> Option<Watermark> {
         let known = self.known?;
         if let Some(unread) = rewrites.get(read) {
             return Some(Watermark { date: known.date.max(unread.date - 1), ..known });
@@ -137,7 +145,8 @@ mod tests {
     #[test]
     fn verification_that_reads_only_some_rewritten_objects_leaves_the_others_to_the_next() {
         let known = Watermark { generation: Generation(1), date: 100, commit: 1, last_object: ObjectNumber(9) };
-        let mut dates = UploadDates { known: Some(known), commits: [(2, 500)].into(), head: 2, ..UploadDates::default() };
+        let mut dates =
+            UploadDates { known: Some(known), commits: [(2, 500)].into(), head: 2, ..UploadDates::default() };
         let rewrites = [200, 300, 600].map(|date| Rewrite { date, number: ObjectNumber(1), size: 1 });
         let now = Timestamp { seconds: 700, nanoseconds: 0 };
         for (read, expected) in [(0, [true; 3]), (1, [false, true, true]), (3, [false; 3])] {

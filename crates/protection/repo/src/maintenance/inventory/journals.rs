@@ -67,7 +67,13 @@ impl Inventory {
     }
 
     /// Returns the objects of a journal that are dated after their entries.
-    async fn rewritten_in(&self, journal: JournalId, listed: &[Listed], chain: &Chain, dates: &UploadDates) -> Result<BTreeSet<Writer>> {
+    async fn rewritten_in(
+        &self,
+        journal: JournalId,
+        listed: &[Listed],
+        chain: &Chain,
+        dates: &UploadDates,
+    ) -> Result<BTreeSet<Writer>> {
         let dated = listed.iter().filter_map(|object| Some((Name::of_copy(&object.name)?.writer()?, object.modified?)));
         let recent: BTreeMap<Writer, i64> = dated.filter(|(_, date)| *date > dates.floor()).collect();
         if recent.is_empty() {
@@ -83,11 +89,18 @@ impl Inventory {
                 entries.insert(interval.number, date);
             }
         }
-        let rewritten = chain.objects.iter().filter(|(number, object)| recent.get(&object.writer) > entries.get(number));
+        let rewritten =
+            chain.objects.iter().filter(|(number, object)| recent.get(&object.writer) > entries.get(number));
         Ok(rewritten.map(|(_, object)| object.writer).collect())
     }
 
-    async fn verify_objects(&self, listed: Vec<Listed>, chain: &Chain, rewritten: &BTreeSet<Writer>, budget: &mut u64) -> Result<()> {
+    async fn verify_objects(
+        &self,
+        listed: Vec<Listed>,
+        chain: &Chain,
+        rewritten: &BTreeSet<Writer>,
+        budget: &mut u64,
+    ) -> Result<()> {
         let site = &self.shared.site;
         let sizes: BTreeMap<String, u64> = listed.into_iter().map(|object| (object.name, object.size)).collect();
         for (_, object) in &chain.objects {

@@ -28,7 +28,12 @@ impl Inventory {
     ///
     /// Bootstrap, keys, owners and manifests are always read. Commits, runs and states are read if a listing shows that a
     /// copy is missing, truncated or rewritten, and otherwise in rotation: about `budget` bytes, starting after `cursor`.
-    pub async fn repair_metadata(&self, cursor: &str, mut budget: u64, dates: &UploadDates) -> Result<(Vec<Damage>, String)> {
+    pub async fn repair_metadata(
+        &self,
+        cursor: &str,
+        mut budget: u64,
+        dates: &UploadDates,
+    ) -> Result<(Vec<Damage>, String)> {
         let verifier = Verifier::replacing(&self.shared);
         let mut cursor = cursor.to_owned();
         Box::pin(verifier.headers()).await?;

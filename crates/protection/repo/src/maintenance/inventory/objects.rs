@@ -94,7 +94,8 @@ impl Inventory {
     /// Adds the lost, archived and rewritten objects among `rows` to `listing`.
     async fn compare(&self, mut rows: Vec<ObjectRow>, dates: &UploadDates, listing: &mut ObjectListing) -> Result<()> {
         let sizes = rows.iter().map(|row| (row.writer, row.size)).collect();
-        let Presence { unlisted, archived, recent } = Presence::with_dates_after(&self.shared.site, sizes, dates.floor()).await?;
+        let Presence { unlisted, archived, recent } =
+            Presence::with_dates_after(&self.shared.site, sizes, dates.floor()).await?;
         for row in &rows {
             let date = recent.get(&row.writer).filter(|date| dates.is_object_rewritten(row.number, **date));
             listing.rewritten.extend(date.map(|&date| Rewrite { date, number: row.number, size: row.size }));

@@ -70,7 +70,8 @@ impl<'a> Deleter<'a> {
             Permission::Unknown => {
                 let denied = denial(store.delete(name).await)?;
                 let is_general = denied.is_some() && denial(store.delete(ABSENT_NAME).await)?.is_some();
-                let refusal = denied.clone().filter(|_| is_general).map(|reason| Refusal { name: name.to_owned(), reason });
+                let refusal =
+                    denied.clone().filter(|_| is_general).map(|reason| Refusal { name: name.to_owned(), reason });
                 *permission = refusal.map_or(Permission::Granted, Permission::Refused);
                 Ok(denied)
             }

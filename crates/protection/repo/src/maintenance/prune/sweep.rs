@@ -209,8 +209,9 @@ impl Repository<Opened> {
         };
         let site = &self.shared.site;
         let deleter = &Deleter::new(site);
-        let visit =
-            |object: site::Listed| async move { Ok::<_, SiteError>((deleter.delete(&object.name).await?, object.size)) };
+        let visit = |object: site::Listed| async move {
+            Ok::<_, SiteError>((deleter.delete(&object.name).await?, object.size))
+        };
         let objects = list_all(site, String::new(), site.page_max())
             .try_filter(|object| std::future::ready(Name::of_copy(&object.name).is_some_and(is_deletable)));
         let mut outcomes = objects.map_ok(visit).try_buffer_unordered(REQUESTS_MAX).boxed();

@@ -17,13 +17,16 @@ pub fn print(sites: &[v1::SiteVerification], output: &mut Output) -> Result<()> 
     output.section(&headings, sites.iter().map(cells).collect())?;
     for site in sites {
         output.lines(site.notes().into_iter().map(problem::worded))?;
-        if let Some(time) = site.locked_until {
-            let mode = text::non_empty(&site.lock_mode).map(|mode| format!(", in {mode} mode")).unwrap_or_default();
-            output.line(format!("Object Lock protects all backups at {} until {}{mode}.", site.site, utc(time)))?;
-        }
+        output.lines(lock_line(site))?;
         output.lines(site.damaged_files.iter().map(|file| format!("! {}: {}", site.site, file_line(file))))?;
     }
     Ok(())
+}
+
+/// Says until when Object Lock protects a site's backups, if that is known.
+pub fn lock_line(site: &v1::SiteVerification) -> Option<String> {
+    let mode = text::non_empty(&site.lock_mode).map(|mode| format!(", in {mode} mode")).unwrap_or_default();
+    Some(format!("Object Lock protects all backups at {} until {}{mode}.", site.site, utc(site.locked_until?)))
 }
 
 fn cells(site: &v1::SiteVerification) -> Vec<String> {

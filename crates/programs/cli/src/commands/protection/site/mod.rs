@@ -21,6 +21,7 @@ pub use self::moves::print_moved;
 pub use self::options::{AccessOptions, SiteOptions, SiteSpec};
 pub use self::rebuild::{adopt, print_rebuilt, site_of_kit};
 pub use self::usage::read_prices;
+use crate::commands::cluster::status::repositories;
 use crate::commands::examples;
 use crate::ui::passphrase::{PassphraseSource, Prompt};
 use crate::ui::problem;
@@ -68,6 +69,14 @@ pub enum Command {
     /// Test access to a site from every node
     #[command(after_help = examples(&["holdfast site test cloud"]))]
     Test {
+        /// Site name
+        name: String,
+    },
+    /// Accept that the Object Lock of a site has weakened
+    ///
+    /// This ends the alert protection_weakened. It fires again if the protection weakens further.
+    #[command(after_help = examples(&["holdfast site accept-protection cloud"]))]
+    AcceptProtection {
         /// Site name
         name: String,
     },
@@ -128,6 +137,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
         }
         Command::Show { name } => invocation.output.record(&value(&invocation.connect().await?.get_site(&name).await?)),
         Command::Test { name } => test(&name, invocation).await,
+        Command::AcceptProtection { name } => accept_protection(&name, invocation).await,
         Command::Rebuild(arguments) => Box::pin(arguments.run(invocation)).await,
         Command::Adopt(arguments) => Box::pin(arguments.run(invocation)).await,
         Command::Move(arguments) => Box::pin(arguments.run(invocation)).await,
@@ -237,6 +247,15 @@ async fn run_add(Add { name, url, options, passphrase }: Add, invocation: &mut I
     let line =
         format!("added site {name} with repository {repository}\n{advice}: holdfast repo kit {name} --output FILE");
     invocation.output.result(line, &value(&added))
+}
+
+async fn accept_protection(name: &str, invocation: &mut Invocation) -> Result<()> {
+    let client = invocation.connect().await?;
+    let site = client.get_site(name).await?.id.0;
+    let status = client.accept_protection(v1::AcceptProtectionRequest { site }).await?;
+    let protection = repositories::lock_line(&status)
+        .unwrap_or_else(|| "No Object Lock is known to protect its backups.".to_owned());
+    invocation.output.result(format!("site {name}: protection accepted. {protection}"), &repositories::value(&status))
 }
 
 async fn remove(name: &str, invocation: &mut Invocation) -> Result<()> {

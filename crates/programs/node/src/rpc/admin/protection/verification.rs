@@ -91,6 +91,19 @@ impl Verification for AdminService {
         Ok(Response::new(record.map_err(|error| failed(error.kind(), &error))?.status(&site)))
     }
 
+    async fn accept_protection(
+        &self,
+        request: Request<v1::AcceptProtectionRequest>,
+    ) -> RpcResult<v1::SiteVerification> {
+        let (member, principal, v1::AcceptProtectionRequest { site }) = self.unpack(request)?;
+        let site = member.site(SiteId(site)).await?;
+        let now = member.state.read(|view| Ok::<_, ClusterError>(view.state_time())).await?;
+        let change = move |record: &mut verify::Verification| record.accept_protection(now);
+        let by = By::user(principal, Action::AcceptProtection, site.name.clone());
+        let record = verify::Verification::update_by(&member.state, by, &site, &change).await;
+        Ok(Response::new(record.map_err(|error| failed(error.kind(), &error))?.status(&site)))
+    }
+
     async fn describe_path(&self, request: Request<v1::DescribePathRequest>) -> RpcResult<v1::DescribePathResponse> {
         let path = components(&request.get_ref().path)?;
         let now = self.daemon.platform.wall();
