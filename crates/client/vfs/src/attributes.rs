@@ -45,6 +45,24 @@ pub struct Version {
     discards: u64,
 }
 
+impl Version {
+    /// Returns whether this is `other`, or the version of a later revision with no discard in between.
+    pub(crate) fn is_at_least(self, other: Self) -> bool {
+        self.discards == other.discards && self.revision >= other.revision
+    }
+
+    /// Returns the version of another revision.
+    pub(crate) const fn at(self, revision: Revision) -> Self {
+        Self { revision, ..self }
+    }
+}
+
+/// Records that `bytes` were written to a file that already has its new size. They may all have filled holes.
+pub fn allocate(file: &mut Attributes, bytes: u64) {
+    let allocated = file.allocated.saturating_add(bytes).min(file.size);
+    file.allocated = if file.size <= SPARSE_SIZE_MIN { file.size } else { allocated };
+}
+
 /// What an inode has besides its attributes and data.
 #[derive(Debug, Default)]
 pub struct Details {
@@ -319,7 +337,7 @@ impl Vfs {
         };
         let result = self.within(tenure, commit).await;
         self.invalidate(lin);
-        // The result of a change does not report holes.
+        // The result of a change lacks the holes of a file whose inode does not count them.
         Ok(result?.filter(|attributes| attributes.size <= SPARSE_SIZE_MIN))
     }
 

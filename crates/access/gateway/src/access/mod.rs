@@ -176,6 +176,7 @@ impl Access {
     pub async fn read(&self, node: Node, offset: u64, length: u32) -> Result<(Stat, Vec<Bytes>)> {
         let stat = regular_file(self.stat_for(node, Need::Read).await?)?;
         let length = stat.attributes.size.saturating_sub(offset).min(length.into()) as u32;
+        self.keep_extents(&stat).await?;
         if offset == 0 && length > 0 {
             self.load_content(&stat).await?;
         }

@@ -72,6 +72,13 @@ impl Access {
         .await
     }
 
+    /// Saves the `Vfs` from listing a file's extents again after the nodes have rewritten some.
+    pub(super) async fn keep_extents(&self, file: &Stat) -> Result<()> {
+        let node = file.node;
+        let read = self.read_state(node, Rows::OfInode, move |view| view.revision_before_rewrites(node.lin));
+        self.vfs().keep_extents_with(file, Box::pin(read)).await
+    }
+
     /// Saves the `Vfs` its request for the first extents of a regular file.
     pub(super) async fn load_content(&self, file: &Stat) -> Result<()> {
         let node = file.node;

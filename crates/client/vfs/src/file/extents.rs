@@ -1,7 +1,8 @@
 //! The extent cache: what is known about where the bytes of each file are.
 //!
 //! A file's map is filled page by page, stays valid while the file's [`Version`] does, and follows the client's own writes.
-//! Data that is still in the change log appears in it as tails.
+//! Without a lease each of those makes a new version, and the map [advances](ExtentCache::advance) to it unless another
+//! change has come between. Data that is still in the change log appears in it as tails.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -11,7 +12,7 @@ use parking_lot::Mutex;
 use quick_cache::Weighter;
 use quick_cache::unsync::Cache;
 use runtime::Clock;
-use types::{FileExtent, Lin, Tail};
+use types::{Extent, FileExtent, Lin, Tail};
 
 use crate::cache::{Invalidations, Stamp};
 use crate::{Node, Version};
@@ -55,11 +56,17 @@ impl Span {
 #[derive(Debug, Default)]
 struct FileMap {
     version: Version,
+    /// The version from which it has advanced. Readers that know only an earlier version than `version` can use it too.
+    oldest: Version,
     spans: BTreeMap<u64, Span>,
     bytes: usize,
 }
 
 impl FileMap {
+    fn serves(&self, version: Version) -> bool {
+        version.is_at_least(self.oldest) && self.version.is_at_least(version)
+    }
+
     fn overlapping(&self, range: Range<u64>) -> impl Iterator<Item = (u64, &Span)> {
         let before = self.spans.range(..=range.start).next_back().filter(|(_, span)| span.end() > range.start);
         let first = before.map_or(range.start, |(start, _)| *start);
@@ -140,13 +147,28 @@ impl ExtentCache {
     }
 
     pub fn contains(&self, node: Node, version: Version) -> bool {
-        self.files.lock().peek(&node).is_some_and(|file| file.version == version)
+        self.files.lock().peek(&node).is_some_and(|file| file.serves(version))
+    }
+
+    /// Returns whether a file has a map of an earlier version.
+    pub fn is_behind(&self, node: Node, version: Version) -> bool {
+        self.files.lock().peek(&node).is_some_and(|file| file.version != version && version.is_at_least(file.version))
+    }
+
+    /// Returns how many bytes are known to lie elsewhere, of the file range that an extent's block would cover if it were contiguous.
+    pub fn bytes_displaced(&self, node: Node, extent: &Extent) -> u64 {
+        let start = extent.offset.saturating_sub(extent.block_offset.into());
+        let end = start.saturating_add(extent.block_length.into());
+        let files = self.files.lock();
+        let spans = files.peek(&node).into_iter().flat_map(|file| file.overlapping(start..end));
+        let is_own = |span: &Span| matches!(span, Span::Data(FileExtent::Block(other)) if other.block == extent.block);
+        spans.filter(|(_, span)| !is_own(span)).map(|(from, span)| span.end().min(end) - from.max(start)).sum()
     }
 
     /// Appends the known extents at the start of `range` to `parts`, and returns the offset up to which they are known.
     pub fn collect(&self, node: Node, version: Version, range: Range<u64>, parts: &mut Vec<FileExtent>) -> u64 {
         let files = self.files.lock();
-        let file = files.get(&node).filter(|file| file.version == version);
+        let file = files.get(&node).filter(|file| file.serves(version));
         file.map_or(range.start, |file| file.collect(range, parts))
     }
 
@@ -181,6 +203,24 @@ impl ExtentCache {
         update(&mut files, Node::head(lin), version, |map| map.assign_extents(extents));
     }
 
+    /// Records that a file has reached `version` by a write of `extents`. Its bytes had not changed since `previous`.
+    pub fn advance(&self, lin: Lin, previous: Version, version: Version, extents: &[FileExtent]) {
+        let node = Node::head(lin);
+        let mut files = self.files.lock();
+        self.invalidations.invalidate(lin);
+        let is_newer = |map: &FileMap| map.version != version && map.version.is_at_least(version);
+        if files.peek(&node).is_some_and(is_newer) {
+            return;
+        }
+        raise(&mut files, node, previous, version);
+        update(&mut files, node, version, |map| map.assign_extents(extents));
+    }
+
+    /// Records that a file's bytes are the same in `version` as in `previous`.
+    pub fn keep(&self, lin: Lin, previous: Version, version: Version) {
+        raise(&mut self.files.lock(), Node::head(lin), previous, version);
+    }
+
     /// Records that a file is empty.
     pub fn clear(&self, lin: Lin, version: Version) {
         let mut files = self.files.lock();
@@ -195,10 +235,20 @@ impl ExtentCache {
     }
 }
 
+/// Gives a map `version`, if its own lies between `previous` and that.
+fn raise(files: &mut Maps, node: Node, previous: Version, version: Version) {
+    let is_between = |map: &FileMap| map.version.is_at_least(previous) && version.is_at_least(map.version);
+    if files.peek(&node).is_some_and(is_between)
+        && let Some((_, map)) = files.remove(&node)
+    {
+        files.insert(node, FileMap { version, ..map });
+    }
+}
+
 fn update(files: &mut Maps, node: Node, version: Version, change: impl FnOnce(&mut FileMap)) {
     let cached = files.remove(&node).map(|(_, file)| file);
-    let usable = cached.filter(|file| file.version == version && file.bytes < MAP_BYTES_MAX);
-    let mut map = usable.unwrap_or_else(|| FileMap { version, ..FileMap::default() });
+    let usable = cached.filter(|file| file.serves(version) && file.bytes < MAP_BYTES_MAX);
+    let mut map = usable.unwrap_or_else(|| FileMap { version, oldest: version, ..FileMap::default() });
     change(&mut map);
     files.insert(node, map);
 }

@@ -240,6 +240,10 @@ impl Vfs {
     async fn extents_of(&self, stat: &Stat, range: Range<u64>) -> Result<Vec<FileExtent>> {
         let mut parts = Vec::new();
         let mut position = self.extents.collect(stat.node, stat.version, range.clone(), &mut parts);
+        if position < range.end && self.extents.is_behind(stat.node, stat.version) {
+            Box::pin(self.await_own_revision(stat)).await;
+            position = self.extents.collect(stat.node, stat.version, position..range.end, &mut parts);
+        }
         if position == 0 && Box::pin(self.prefetch_siblings(stat)).await {
             position = self.extents.collect(stat.node, stat.version, range.clone(), &mut parts);
         }

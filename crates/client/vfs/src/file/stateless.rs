@@ -2,11 +2,11 @@
 //! read the replicated state itself.
 
 use client::StoredContent;
-use types::{Attributes, FileKind, Lin, Name};
+use types::{Attributes, FileKind, Lin, Name, Revision};
 
 use super::FileHandle;
 use crate::lease::tree::Entry;
-use crate::{Node, Result, Stamp, Stat, Vfs};
+use crate::{Node, Result, Stamp, Stat, Vfs, View};
 
 impl Vfs {
     /// Returns a handle without telling the cluster, so it does not keep a removed file alive. For a file that was just
@@ -50,6 +50,19 @@ impl Vfs {
     /// Saves the next removal or replacement of a name its request for the inode. The name was looked up after `sent`.
     pub fn note_entry(&self, parent: Lin, name: &Name, lin: Lin, kind: FileKind, sent: Stamp) {
         self.attributes.insert_lookup(parent, name, sent, Entry::Present { lin, kind });
+    }
+
+    /// Keeps a file's cached extents if only this client's writes and rewrites have changed it since. `read` returns the revision of
+    /// its last change that was not a rewrite, and must be at least as new as `file`.
+    ///
+    /// # Errors
+    /// Those of `read`.
+    pub async fn keep_extents_with(&self, file: &Stat, read: impl Future<Output = Result<Revision>>) -> Result<()> {
+        self.await_own_revision(file).await;
+        if file.node.view == View::Head && self.extents.is_behind(file.node, file.version) {
+            self.extents.keep(file.node.lin, file.version.at(read.await?), file.version);
+        }
+        Ok(())
     }
 
     /// Caches the start of a file's content, unless some of it is known. The rule of [`Self::stat_with`] applies to `read`.

@@ -20,7 +20,7 @@ use super::stream::Waiting;
 use super::write_back::Batch;
 use super::{FileHandle, OpenFile};
 use crate::allowance::PLACE_TTL;
-use crate::attributes::SET_ID;
+use crate::attributes::{SET_ID, allocate};
 use crate::log::queue::combine;
 use crate::session::Tenure;
 use crate::{Error, Requester, Result, Vfs};
@@ -93,6 +93,8 @@ pub struct WriteState {
 #[derive(Clone)]
 pub struct Pending {
     end: u64,
+    /// The sum of their lengths.
+    bytes: u64,
     mtime: Timestamp,
     ctime: Timestamp,
     attributes: AttributeChanges,
@@ -101,7 +103,7 @@ pub struct Pending {
 impl Pending {
     pub fn apply_to(&self, attributes: &mut Attributes) {
         attributes.size = attributes.size.max(self.end);
-        attributes.allocated = attributes.size;
+        allocate(attributes, self.bytes);
         self.attributes.apply_to(attributes);
         attributes.mtime = self.mtime;
         attributes.ctime = self.ctime.max(attributes.ctime);
@@ -124,7 +126,8 @@ impl WriteState {
         let end = self.end()?;
         let changes = self.in_flight.iter().map(|batch| &batch.update.attributes).chain([&self.attributes]).flatten();
         let attributes = changes.fold(AttributeChanges::default(), |earlier, later| combine(&earlier, later));
-        Some(Pending { end, mtime: self.mtime, ctime: self.changed, attributes })
+        let bytes = self.buffer.bytes() + self.in_flight.iter().map(|batch| batch.update.length()).sum::<usize>();
+        Some(Pending { end, bytes: bytes as u64, mtime: self.mtime, ctime: self.changed, attributes })
     }
 
     /// Returns the error of a write-back that failed since the handle was opened.

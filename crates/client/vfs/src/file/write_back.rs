@@ -12,11 +12,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use client::{ClientError, FileUpdate, Parts, Piece, Published, Session, concatenate};
+use client::{ClientError, FileUpdate, Parts, Piece, Published, Session, StagedUpdate, concatenate};
 use runtime::OnError;
 use rustix::io::Errno;
 use tokio::sync::oneshot;
-use types::{Change, FileExtent, Lin, Tail};
+use types::{Change, FileExtent, Lin, Outcome, Tail};
 
 use super::stream::Turn;
 use super::write::WriteState;
@@ -24,9 +24,10 @@ use super::{FileHandle, OpenFile};
 use crate::allowance::WriteThrough;
 use crate::cache::Stamp;
 use crate::fail_stop::Cause;
+use crate::lease::Local;
 use crate::log::queue::{Body, Record};
 use crate::session::Tenure;
-use crate::{Error, Node, Requester, Result, Vfs};
+use crate::{Error, Node, Requester, Result, Stat, Vfs};
 
 /// The largest buffer that moves to the change log, in bytes and ranges.
 const LOGGED_BYTES_MAX: usize = 1 << 20;
@@ -494,18 +495,73 @@ impl Vfs {
         Ok(Ok(published))
     }
 
-    /// Updates the caches after a write, if a lease has kept other clients from changing the file since `started`.
+    /// Updates the caches after a batch that was begun at `started`. Returns `None` if they must be discarded instead.
     fn learn_write(&self, batch: &Batch, published: &Published, started: Stamp) -> Option<()> {
+        if batch.update.attributes.is_some() {
+            return None;
+        }
+        let local = &mut self.local.lock();
+        self.learn_leased_write(local, batch, published, started)
+            .or_else(|| self.learn_revision(local, published, started))
+    }
+
+    /// Applies a write to the cached version, if a lease has kept other clients from changing the file since `started`.
+    fn learn_leased_write(&self, local: &mut Local, batch: &Batch, published: &Published, started: Stamp) -> Option<()> {
         let lin = batch.update.lin;
-        let mut local = self.local.lock();
-        if batch.update.attributes.is_some() || started.precedes(local.tree.covering(lin)?.since) {
+        if started.precedes(local.tree.covering(lin)?.since) {
             return None;
         }
         let written: Vec<_> = batch.update.ranges.iter().map(Piece::range).collect();
         local.tree.write(lin, &written, published.attributes.mtime, published.attributes.ctime)?;
+        if local.log.pending(lin).is_none() {
+            local.tree.limit_allocated(&published.attributes);
+        }
         self.attributes.invalidate(lin);
         self.extents.write(lin, self.version(local.tree.attributes(lin)?), &published.extents);
         Some(())
+    }
+
+    /// Moves the caches to the revision that a write has made, so that the next write or read needs no request for either.
+    fn learn_revision(&self, local: &mut Local, published: &Published, started: Stamp) -> Option<()> {
+        let lin = published.attributes.lin;
+        let previous = published.previous.filter(|_| local.log.pending(lin).is_none())?;
+        let version = self.version(&published.attributes);
+        self.extents.advance(lin, version.at(previous), version, &published.extents);
+        local.tree.forget_attributes(lin);
+        match local.tree.covered(lin) {
+            Some(_) => self.attributes.invalidate(lin),
+            None => self.attributes.replace(Node::head(lin), started, published.attributes.clone()),
+        }
+        Some(())
+    }
+
+    /// Updates the caches once the log has committed a write to a large file, unless later changes are still in the log.
+    ///
+    /// The extent map then refers to the blocks instead of keeping the bytes, which would soon make it too large to keep.
+    pub(crate) fn learn_logged_write(&self, local: &mut Local, staged: &StagedUpdate, outcome: &Outcome) {
+        let Outcome::Written { attributes, .. } = outcome else { return };
+        let lin = attributes.lin;
+        if attributes.size <= LOGGED_BYTES_MAX as u64 || local.log.pending(lin).is_some() {
+            return;
+        }
+        local.tree.limit_allocated(attributes);
+        if let Some(file) = local.tree.attributes(lin) {
+            let mut blocks = staged.extents();
+            blocks.retain(|extent| matches!(extent, FileExtent::Block(_)));
+            if !blocks.is_empty() {
+                self.extents.write(lin, self.version(file), &blocks);
+            }
+        }
+    }
+
+    /// Waits for a batch that is being published, if only that may separate the cached extents from those of `stat`. A reader can
+    /// learn the batch's revision before its writer does.
+    pub(super) async fn await_own_revision(&self, stat: &Stat) {
+        let Some(file) = self.open_file(stat.node).filter(|_| self.extents.is_behind(stat.node, stat.version)) else {
+            return;
+        };
+        let number = file.writes.lock().last_bypassing;
+        file.wait_for_batch(number).await;
     }
 
     /// Commits the buffers of all files, and the log.

@@ -61,10 +61,18 @@ impl LeasedTree {
         let file = self.attributes_mut(lin)?;
         let bytes: u64 = written.iter().map(|range| range.end - range.start).sum();
         file.size = written.iter().map(|range| range.end).fold(file.size, u64::max);
-        file.allocated = if file.size <= SPARSE_SIZE_MIN { file.size } else { file.size.min(file.allocated + bytes) };
+        crate::attributes::allocate(file, bytes);
         file.mtime = mtime;
         file.ctime = ctime;
         Some(())
+    }
+
+    /// Corrects a file's allocated bytes by those that the cluster counts after all logged writes. [`Self::write`] cannot tell an
+    /// overwrite from a write into a hole.
+    pub fn limit_allocated(&mut self, committed: &Attributes) {
+        if let Some(file) = self.attributes_mut(committed.lin) {
+            file.allocated = file.allocated.min(committed.allocated);
+        }
     }
 
     /// Sets the times of a directory whose entries have changed.

@@ -147,6 +147,9 @@ impl Sender {
             local.log.complete(&record);
             // A read that was sent while the record was pending may have missed it.
             record.affected.iter().for_each(|lin| vfs.attributes.invalidate(*lin));
+            if let Some(staged) = staged.as_ref().filter(|_| report.is_none()) {
+                vfs.learn_logged_write(&mut local, staged, &outcome);
+            }
             match (&record.body, report) {
                 (Body::Change(change), _) => {
                     local.locks.learn(change, record.requester.as_ref());
