@@ -1,7 +1,7 @@
 //! Arranging written ranges in blocks.
 //!
 //! A long range is chunked. Short ranges that follow each other share a block, so that scattered writes cost neither a
-//! block nor a record on disk each.
+//! block nor a record on disk each. They do so across stripes, so that one request stores a flush of random writes.
 
 use std::mem;
 use std::ops::Range;
@@ -13,6 +13,10 @@ use types::{Extent, NewExtent};
 
 use crate::blocks::put::PlainBlock;
 use crate::{Piece, PlacementKey};
+
+/// A block stays within an aligned part of its file of this many bytes. A restore works through a large file in such parts, and
+/// downloads a block once for each that uses it.
+const PACKED_SPAN: u64 = 512 << 20;
 
 /// For each block, the file ranges that it holds, in order.
 #[derive(Debug, Default)]
@@ -77,7 +81,7 @@ pub fn cut(run: &[Piece], ends: &[u64]) -> Vec<Piece> {
     ends.iter().chain(&[u64::MAX]).filter_map(chunk).collect()
 }
 
-/// Arranges sorted chunks in blocks. A block holds only chunks with the same placement key.
+/// Arranges sorted chunks in blocks. `key` returns the placement key for a file offset.
 pub fn pack(chunks: Vec<Piece>, key: impl Fn(u64) -> PlacementKey) -> (Vec<PlainBlock>, Layout) {
     let mut groups = Vec::new();
     let mut open: Vec<Piece> = Vec::new();
@@ -85,7 +89,8 @@ pub fn pack(chunks: Vec<Piece>, key: impl Fn(u64) -> PlacementKey) -> (Vec<Plain
     for chunk in chunks {
         let is_short = |piece: &Piece| piece.bytes.len() < CHUNK_LENGTH_MIN;
         let has_room = is_short(&chunk) && open_length < CHUNK_LENGTH_AVERAGE;
-        let fits = |first: &Piece| has_room && is_short(first) && key(first.offset) == key(chunk.offset);
+        let is_near = |first: &Piece| chunk.range().end <= (first.offset / PACKED_SPAN + 1) * PACKED_SPAN;
+        let fits = |first: &Piece| has_room && is_short(first) && is_near(first);
         if open.first().is_some_and(|first| !fits(first)) {
             groups.push(mem::take(&mut open));
             open_length = 0;
@@ -96,11 +101,19 @@ pub fn pack(chunks: Vec<Piece>, key: impl Fn(u64) -> PlacementKey) -> (Vec<Plain
     groups.push(open);
     let block = |group: &Vec<Piece>| {
         let offset = group.first()?.offset;
-        let block = PlainBlock { offset, plain: concatenate(group), key: key(offset) };
+        let block = PlainBlock { offset, plain: concatenate(group), key: key(placing_piece(group)?.offset) };
         Some((block, group.iter().map(Piece::range).collect()))
     };
     let (blocks, ranges) = groups.iter().filter_map(block).unzip();
     (blocks, Layout(ranges))
+}
+
+/// Returns the piece whose stripe takes a block. It varies with the offsets, so that the blocks of random writes go round the
+/// placement groups of their stripes. Always the first would put them all into one.
+fn placing_piece(group: &[Piece]) -> Option<&Piece> {
+    let mix = |hash: u64, piece: &Piece| (hash ^ piece.offset).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    let index = (group.iter().fold(0, mix) >> 32).checked_rem(group.len() as u64)?;
+    group.get(usize::try_from(index).ok()?)
 }
 
 /// Returns the bytes of pieces, which are copied only if there are several.
@@ -140,7 +153,21 @@ mod tests {
     }
 
     #[test]
-    fn block_stays_within_one_stripe() {
-        assert_eq!(block_lengths([(0, 1), (10, 2), (1 << 30, 4)]), [3, 4]);
+    fn block_spans_stripes_but_not_the_parts_of_a_restore() {
+        let end = PACKED_SPAN;
+        assert_eq!(block_lengths([(0, 1), (100 << 20, 2), (end - 4, 4), (end, 8)]), [7, 8]);
+        assert_eq!(block_lengths([(0, 1), (end - 1, 2), (end + 10, 4)]), [1, 2, 4]);
+    }
+
+    #[test]
+    fn packed_blocks_go_round_the_stripes() {
+        let key = |offset| PlacementKey::of_file(Lin(2), offset);
+        let chosen = |round: u64| {
+            let piece = |stripe: u64| Piece { offset: (stripe << 24) + round * 4096, bytes: vec![1; 10].into() };
+            pack((0..8).map(piece).collect(), key).0[0].key
+        };
+        let keys: Vec<_> = (0..160).map(chosen).collect();
+        let counts: Vec<_> = (0..8).map(|stripe| keys.iter().filter(|it| **it == key(stripe << 24)).count()).collect();
+        assert!(counts.iter().all(|count| (8..40).contains(count)), "{counts:?}");
     }
 }

@@ -1,6 +1,9 @@
 //! Reads, through the extent cache and the block cache.
 //!
 //! A sequential reader gets whole blocks, which are cached and prefetched. A random read fetches only the frames it needs.
+//!
+//! A block that packs scattered writes has only a few bytes for each part of the file, and the reader would have to keep hundreds of
+//! them. So it gets [slices](Slice) of such blocks, whose pieces are in the order of the file.
 
 use std::collections::{HashSet, VecDeque};
 use std::ops::Range;
@@ -56,15 +59,69 @@ const SIBLINGS_MAX: usize = 64;
 const SIBLING_BYTES_MAX: u64 = 256 << 10;
 const SIBLINGS_SCANNED_MAX: usize = 4096;
 const SIBLINGS_IN_FLIGHT: usize = 4;
+/// One frame of a compressed block.
+const SLICE_BYTES: u32 = 64 << 10;
+/// A block is read whole if at least one part in this many lies contiguously in the file.
+const DENSE_PARTS: u32 = 4;
 
-/// Decoded blocks.
+/// What a sequential reader fetches and caches: a whole block, or [`SLICE_BYTES`] of it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct Slice {
+    block: BlockId,
+    /// The offset in the block, or `None` for all of it.
+    start: Option<u32>,
+}
+
+impl Slice {
+    const fn whole(block: BlockId) -> Self {
+        Self { block, start: None }
+    }
+
+    /// Returns the slice in which an extent begins.
+    const fn first_of(extent: &Extent) -> Self {
+        Self { block: extent.block, start: Some(extent.block_offset / SLICE_BYTES * SLICE_BYTES) }
+    }
+
+    /// Divides an extent at the boundaries of slices.
+    fn divide(extent: &Extent) -> Vec<(Self, Extent)> {
+        let mut parts = Vec::new();
+        let mut rest = extent.clone();
+        while rest.length > 0 {
+            let length = rest.length.min(SLICE_BYTES - rest.block_offset % SLICE_BYTES);
+            parts.push((Self::first_of(&rest), Extent { length, ..rest.clone() }));
+            rest.offset += u64::from(length);
+            rest.block_offset = rest.block_offset.saturating_add(length);
+            rest.length -= length;
+        }
+        parts
+    }
+
+    /// Returns the extent that reads the slice, given one that uses it.
+    fn extent(self, user: &Extent) -> Extent {
+        let block_offset = self.start.unwrap_or(0);
+        let rest = user.block_length.saturating_sub(block_offset);
+        Extent { block_offset, length: self.start.map_or(rest, |_| rest.min(SLICE_BYTES)), ..user.clone() }
+    }
+
+    /// Returns the bytes of an extent, given those of the slice.
+    fn piece(self, node: Node, extent: &Extent, bytes: &Bytes) -> Result<Piece, ClientError> {
+        let start = (extent.block_offset - self.start.unwrap_or(0)) as usize;
+        let end = start + extent.length as usize;
+        if end > bytes.len() {
+            return Err(ClientError::BadExtent { lin: node.lin, offset: extent.offset });
+        }
+        Ok(Piece { offset: extent.offset, bytes: bytes.slice(start..end) })
+    }
+}
+
+/// Decoded blocks, and slices of them.
 pub struct BlockCache {
-    blocks: Cache<BlockId, Bytes, Length>,
+    blocks: Cache<Slice, Bytes, Length>,
     /// The capacity in bytes.
     bytes: u64,
     /// Each handle in a long sequential run holds a clone, which counts it.
     streams: Arc<()>,
-    prefetching: Mutex<HashSet<BlockId>>,
+    prefetching: Mutex<HashSet<Slice>>,
     /// How many blocks may be prefetched at once. See [`Self::record_prefetch`].
     prefetches_allowed: Mutex<usize>,
     /// The files whose next page of extents is being prefetched.
@@ -74,8 +131,8 @@ pub struct BlockCache {
 #[derive(Clone)]
 struct Length;
 
-impl Weighter<BlockId, Bytes> for Length {
-    fn weight(&self, _: &BlockId, block: &Bytes) -> u64 {
+impl Weighter<Slice, Bytes> for Length {
+    fn weight(&self, _: &Slice, block: &Bytes) -> u64 {
         runtime::buffers::capacity_for(block.len()).max(4096) as u64
     }
 }
@@ -96,6 +153,10 @@ impl BlockCache {
             prefetches_allowed: Mutex::new(PREFETCHES_BASE),
             listing: Mutex::default(),
         }
+    }
+
+    fn has_or_expects(&self, slice: Slice) -> bool {
+        self.blocks.contains_key(&slice) || self.prefetching.lock().contains(&slice)
     }
 
     /// Adapts the read-ahead to the link: each quick prefetch allows one more, and a slow one takes all of those back.
@@ -277,38 +338,58 @@ impl Vfs {
         for part in parts {
             match part {
                 FileExtent::Tail(tail) => pieces.push(Piece { offset: tail.offset, bytes: tail.bytes.clone() }),
-                FileExtent::Block(extent) => match self.blocks.blocks.get(&extent.block) {
-                    Some(block) => pieces.push(slice(node, extent, &block)?),
-                    None => missing.push(extent),
-                },
+                FileExtent::Block(extent) => {
+                    let slices = match pattern {
+                        Pattern::Sequential => self.slices_of(node, extent),
+                        Pattern::Random => vec![(Slice::whole(extent.block), extent.clone())],
+                    };
+                    for (slice, extent) in slices {
+                        match self.blocks.blocks.get(&slice) {
+                            Some(bytes) => pieces.push(slice.piece(node, &extent, &bytes)?),
+                            None => missing.push((slice, extent)),
+                        }
+                    }
+                }
             }
         }
-        let fetch = |extent: &'_ Extent| Box::pin(self.fetch_part(node, extent.clone(), pattern));
+        let fetch = |(slice, extent): (Slice, Extent)| Box::pin(self.fetch_part(node, slice, extent, pattern));
         let fetches: Vec<_> = missing.into_iter().map(fetch).collect();
         pieces.extend(try_join_all(fetches).await?);
         Ok(pieces)
     }
 
-    async fn fetch_part(&self, node: Node, extent: Extent, pattern: Pattern) -> Result<Piece, ClientError> {
+    async fn fetch_part(&self, node: Node, slice: Slice, extent: Extent, pattern: Pattern) -> Result<Piece, ClientError> {
         if pattern == Pattern::Sequential {
-            return slice(node, &extent, &self.load_block(node, &extent).await?);
+            return slice.piece(node, &extent, &self.load_slice(node, slice, &extent).await?);
         }
         let offset = extent.offset;
         Ok(Piece { offset, bytes: self.client.read_extent(node.lin, node.snapshot(), extent).await? })
     }
 
-    /// Returns the whole block behind an extent. Concurrent loads of a block share one request.
-    async fn load_block(&self, node: Node, extent: &Extent) -> Result<Bytes, ClientError> {
-        let whole = Extent { block_offset: 0, length: extent.block_length, ..extent.clone() };
-        let read = async { Box::pin(self.client.read_extent(node.lin, node.snapshot(), whole)).await };
-        self.blocks.blocks.get_or_insert_async(&extent.block, read).await
+    /// Returns the slices from which a sequential reader gets an extent, each with its part of the extent.
+    fn slices_of(&self, node: Node, extent: &Extent) -> Vec<(Slice, Extent)> {
+        let whole = Slice::whole(extent.block);
+        let enough = extent.block_length / DENSE_PARTS;
+        let is_dense = || self.extents.bytes_displaced(node, extent) <= u64::from(extent.block_length - enough);
+        let is_whole = extent.length >= enough
+            || extent.block_length <= 2 * SLICE_BYTES
+            || self.blocks.has_or_expects(whole)
+            || (!self.blocks.has_or_expects(Slice::first_of(extent)) && is_dense());
+        if is_whole { vec![(whole, extent.clone())] } else { Slice::divide(extent) }
     }
 
-    /// Returns one extent for each block that is not cached.
-    fn uncached_blocks(&self, parts: Vec<FileExtent>) -> Vec<Extent> {
+    /// Returns a slice that an extent uses. Concurrent loads of it share one request.
+    async fn load_slice(&self, node: Node, slice: Slice, extent: &Extent) -> Result<Bytes, ClientError> {
+        let whole = slice.extent(extent);
+        let read = async { Box::pin(self.client.read_extent(node.lin, node.snapshot(), whole)).await };
+        self.blocks.blocks.get_or_insert_async(&slice, read).await
+    }
+
+    /// Returns each slice of these extents that is not cached, with an extent that uses it.
+    fn uncached_slices(&self, node: Node, parts: &[FileExtent]) -> Vec<(Slice, Extent)> {
         let mut seen = HashSet::new();
-        let is_uncached = |extent: &&Extent| !self.blocks.blocks.contains_key(&extent.block);
-        block_extents(&parts).filter(|extent| seen.insert(extent.block)).filter(is_uncached).cloned().collect()
+        let slices = block_extents(parts).flat_map(|extent| self.slices_of(node, extent));
+        slices.filter(|(slice, _)| seen.insert(*slice) && !self.blocks.blocks.contains_key(slice)).collect()
     }
 
     /// Prefetches blocks ahead of a sequential read of `range`, and evicts those behind it.
@@ -323,7 +404,7 @@ impl Vfs {
         // A file that does not fit would only displace other files, and new memory costs a fault for each page.
         if stat.attributes.size > CACHED_FILE_BYTES_MAX {
             for block in reads.pass(parts) {
-                self.blocks.blocks.remove(&block);
+                self.blocks.blocks.remove(&Slice::whole(block));
             }
         }
     }
@@ -335,7 +416,8 @@ impl Vfs {
         if start < end {
             let end = end.next_multiple_of(Client::ANNOUNCE_STEP);
             let (parts, known) = self.extents_ahead(stat, start..end);
-            let uncached = block_extents(&parts).filter(|extent| !self.blocks.blocks.contains_key(&extent.block));
+            let uncached =
+                block_extents(&parts).filter(|extent| !self.blocks.blocks.contains_key(&Slice::whole(extent.block)));
             self.client.announce_reads(stat.node.lin, stat.node.snapshot(), uncached);
             reads.announced = known;
         }
@@ -364,21 +446,21 @@ impl Vfs {
     fn read_ahead(&self, stat: &Stat, range: Range<u64>) -> u64 {
         let node = stat.node;
         let (parts, known) = self.extents_ahead(stat, range);
-        let uncached = self.uncached_blocks(parts);
+        let uncached = self.uncached_slices(node, &parts);
         let allowed = *self.blocks.prefetches_allowed.lock();
         let mut prefetching = self.blocks.prefetching.lock();
-        for extent in uncached {
+        for (slice, extent) in uncached {
             if prefetching.len() >= allowed {
                 return extent.offset;
             }
-            if prefetching.insert(extent.block) {
+            if prefetching.insert(slice) {
                 let vfs = self.shared();
                 let load = async move {
                     let started = vfs.clock.now();
                     // The read that needs the block reports any error.
-                    let _ = vfs.load_block(node, &extent).await;
+                    let _ = vfs.load_slice(node, slice, &extent).await;
                     vfs.blocks.record_prefetch(vfs.clock.now() - started);
-                    vfs.blocks.prefetching.lock().remove(&extent.block);
+                    vfs.blocks.prefetching.lock().remove(&slice);
                 };
                 self.tasks.spawn("read-ahead", OnError::Log, Requester::propagate(load));
             }
@@ -400,13 +482,13 @@ impl Vfs {
                 self.extents.learn_content(node, file.version, &content, Some(file.sent));
                 let mut parts = Vec::new();
                 self.extents.collect(node, file.version, 0..SIBLING_BYTES_MAX, &mut parts);
-                blocks.extend(self.uncached_blocks(parts).into_iter().map(|extent| (node, extent)));
+                blocks.extend(self.uncached_slices(node, &parts).into_iter().map(|slice| (node, slice)));
             }
         }
         let vfs = self.shared();
-        let load = futures::stream::iter(blocks).for_each_concurrent(SIBLINGS_IN_FLIGHT, move |(node, extent)| {
+        let load = futures::stream::iter(blocks).for_each_concurrent(SIBLINGS_IN_FLIGHT, move |(node, (slice, extent))| {
             let vfs = Arc::clone(&vfs);
-            async move { drop(vfs.load_block(node, &extent).await) }
+            async move { drop(vfs.load_slice(node, slice, &extent).await) }
         });
         self.tasks.spawn("read-ahead", OnError::Log, Requester::propagate(load));
         true
@@ -447,15 +529,6 @@ struct Sibling {
     lin: Lin,
     version: Version,
     sent: Stamp,
-}
-
-fn slice(node: Node, extent: &Extent, block: &Bytes) -> Result<Piece, ClientError> {
-    let start = extent.block_offset as usize;
-    let end = start + extent.length as usize;
-    if end > block.len() {
-        return Err(ClientError::BadExtent { lin: node.lin, offset: extent.offset });
-    }
-    Ok(Piece { offset: extent.offset, bytes: block.slice(start..end) })
 }
 
 /// Returns the bytes of a range. `uncommitted` pieces replace `committed` and earlier ones, and gaps are holes.
