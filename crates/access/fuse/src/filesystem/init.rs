@@ -17,6 +17,8 @@ const CAPABILITIES: InitFlags = InitFlags::FUSE_POSIX_LOCKS
     .union(InitFlags::FUSE_CACHE_SYMLINKS)
     .union(InitFlags::FUSE_EXPORT_SUPPORT)
     .union(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP)
+    // Otherwise the kernel completes each queued direct read or write before it submits the next.
+    .union(InitFlags::FUSE_ASYNC_DIO)
     // Saves the kernel from asking for a file's capabilities before every write.
     .union(InitFlags::FUSE_HANDLE_KILLPRIV_V2)
     // Makes reads of a file that stays open revalidate its attributes.

@@ -110,9 +110,11 @@ impl<T> Handles<T> {
 struct OpenFile {
     handle: vfs::FileHandle,
     flags: OFlags,
-    /// Whether it is meant for writing only or for reading once, and the kernel keeps the page cache coherent with I/O that bypasses
+    /// Whether it is meant for writing only, for direct writes or for reading once, and the kernel keeps the page cache coherent with I/O that bypasses
     /// it, as Linux 6.6 and later do.
     prefers_direct_io: bool,
+    /// Keeps appends in the order of their arrival. The kernel sends the parts of a long direct write at once.
+    appending: tokio::sync::Mutex<()>,
 }
 
 impl OpenFile {
@@ -317,6 +319,7 @@ impl State {
         unprivileged: Option<Process>,
         syncs: bool,
     ) -> Result<()> {
+        let turn = if matches!(mode, WriteMode::At(_)) { None } else { Some(file.appending.lock().await) };
         let node = file.handle.node();
         if let Some(caller) = unprivileged
             && self.vfs.clear_set_id(node, || caller.credentials()).await?
@@ -324,6 +327,7 @@ impl State {
             self.invalidate(self.numbers.number(node)?, Stale::Attributes).await;
         }
         self.vfs.write(&file.handle, mode, data).await?;
+        drop(turn);
         if syncs { self.vfs.sync(&file.handle).await } else { Ok(()) }
     }
 

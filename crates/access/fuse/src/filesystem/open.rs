@@ -58,7 +58,9 @@ impl Opened {
     pub(super) fn register(mut self, ino: INodeNo) -> (fuser::FileHandle, FopenFlags) {
         let file = self.file.take().expect("only this method and `drop` take the file");
         // Stale pages have been dropped already.
-        let flags = if file.bypasses_page_cache() { FopenFlags::FOPEN_DIRECT_IO } else { FopenFlags::FOPEN_KEEP_CACHE };
+        let mut flags = if file.bypasses_page_cache() { FopenFlags::FOPEN_DIRECT_IO } else { FopenFlags::FOPEN_KEEP_CACHE };
+        // The kernel still serializes appends, and writes that extend the file.
+        flags.set(FopenFlags::FOPEN_PARALLEL_DIRECT_WRITES, file.prefers_direct_io && file.flags.contains(OFlags::DIRECT));
         self.state.inodes.open(ino, &self.stat, file.is_writer());
         (self.state.files.insert(file), flags)
     }
@@ -77,9 +79,12 @@ impl State {
     fn opened(self: &Arc<Self>, stat: Stat, handle: vfs::FileHandle, flags: OFlags) -> Opened {
         // Samba opens every file for reading too.
         let only_writes = flags.contains(OFlags::WRONLY) || (self.is_for_server && flags.contains(OFlags::CREATE));
-        let prefers_direct_io =
-            (only_writes || self.is_streamed(&stat, flags)) && self.has_coherent_direct_io.load(Ordering::Relaxed);
-        Opened { state: Arc::clone(self), stat, file: Some(OpenFile { handle, flags, prefers_direct_io }) }
+        // With `O_DIRECT` alone, the kernel would lock the file for each write, and ask for its attributes before the next read.
+        let writes_directly = flags.contains(OFlags::DIRECT | OFlags::RDWR);
+        let prefers_direct_io = (only_writes || writes_directly || self.is_streamed(&stat, flags))
+            && self.has_coherent_direct_io.load(Ordering::Relaxed);
+        let file = OpenFile { handle, flags, prefers_direct_io, appending: tokio::sync::Mutex::default() };
+        Opened { state: Arc::clone(self), stat, file: Some(file) }
     }
 
     fn is_streamed(&self, file: &Stat, flags: OFlags) -> bool {

@@ -277,7 +277,8 @@ impl fuser::Filesystem for Filesystem {
         let mode = file.write_mode(offset, data.len(), flags.contains(OFlags::APPEND));
         // After a write through the page cache, the kernel sends an `fsync` of its own.
         let syncs = file.bypasses_page_cache() && flags.intersects(OFlags::SYNC | OFlags::DSYNC);
-        let buffered = call.now(|| self.0.vfs.try_write(&file.handle, mode, data));
+        let is_next = file.appending.try_lock().is_ok();
+        let buffered = if is_next { call.now(|| self.0.vfs.try_write(&file.handle, mode, data)) } else { None };
         match buffered {
             Some(Ok(())) if syncs => {
                 serve!(call, reply, |fs| fs.vfs.sync(&file.handle).await, |()| reply.written(length));
