@@ -36,7 +36,7 @@ pub use file::random_access::ExtentMap;
 pub use file::reader::{FileReader, Piece};
 pub use file::small::{SMALL_FILE_LENGTH_MAX, SmallFile};
 pub use file::temporary::{TEMPORARY_PREFIX, is_temporary, temporary_name};
-pub use file::update::{FileUpdate, Published, StagedUpdate, UPDATE_RANGES_MAX};
+pub use file::update::{FileUpdate, PATCH_LENGTH_MAX, Published, StagedUpdate, UPDATE_RANGES_MAX};
 pub use file::writer::FileWriter;
 pub use namespace::Parts;
 pub use namespace::export::Attachment;

@@ -22,7 +22,7 @@ use crate::{ClientError, Piece, PlacementKey, Result, SMALL_FILE_LENGTH_MAX, Ses
 /// counts as 17 of them.
 pub const UPDATE_RANGES_MAX: usize = 2048;
 /// Up to this many bytes are cheaper to write twice, first as a patch, than to wait for a block.
-const PATCH_LENGTH_MAX: usize = 32 << 10;
+pub const PATCH_LENGTH_MAX: usize = 32 << 10;
 /// Up to this many bytes are encoded without a change of thread.
 const BRIEF_LENGTH_MAX: usize = 32 << 10;
 /// An update absorbs others up to this many bytes. A rejection for its placement stores all of them again.

@@ -65,6 +65,8 @@ pub struct WriteState {
     /// The batches that are being committed, oldest first, and how many have been started.
     pub(super) in_flight: VecDeque<Arc<Batch>>,
     pub(super) batches_started: u64,
+    /// How often the whole buffer has moved to a batch or to the log.
+    pub(super) buffers_taken: u64,
     /// The batches that are stored and wait for their turn, by number.
     pub(super) waiting: BTreeMap<u64, Waiting>,
     /// Whether the chunker is searching the buffer for boundaries.

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use client::{ClientError, FileUpdate, Parts, Piece, Published, Session, StagedUpdate, concatenate};
+use client::{ClientError, FileUpdate, PATCH_LENGTH_MAX, Parts, Piece, Published, Session, StagedUpdate, concatenate};
 use runtime::OnError;
 use rustix::io::Errno;
 use tokio::sync::oneshot;
@@ -93,6 +93,13 @@ impl WriteState {
     fn awaited_batch(&self, purpose: Purpose) -> Option<u64> {
         let awaited = self.in_flight.iter().rfind(|batch| batch.is_accepted() || purpose != Purpose::EndAllowance);
         awaited.map(|batch| batch.number)
+    }
+
+    /// Returns the batch that a small buffer waits for before it is written back. It could not be published earlier, and meanwhile
+    /// collects the writes of others who sync the file (group commit).
+    fn batch_ahead(&self, purpose: Purpose) -> Option<u64> {
+        let is_small = (1..=PATCH_LENGTH_MAX).contains(&self.buffer.bytes());
+        self.awaited_batch(purpose).filter(|_| is_small && purpose != Purpose::EndAllowance)
     }
 }
 
@@ -228,7 +235,13 @@ impl Vfs {
 
     /// Writes the buffer back, and waits for all batches of the file. Cancel-safe.
     async fn write_back_for(&self, file: &Arc<OpenFile>, purpose: Purpose) -> Result<()> {
-        let failures = file.writes.lock().failures;
+        let (failures, taken, ahead) = {
+            let state = file.writes.lock();
+            (state.failures, state.buffers_taken, state.batch_ahead(purpose))
+        };
+        if let Some(number) = ahead {
+            file.wait_for_batch(number).await;
+        }
         let is_waiting = self.local.lock().log.is_full() && file.writes.lock().buffer.bytes() > 0;
         if is_waiting {
             // If this fails, the log is still full, and the batch that the buffer becomes reports the failure.
@@ -236,7 +249,10 @@ impl Vfs {
         }
         let last = {
             let mut state = file.writes.lock();
-            self.start_write_back(file, &mut state, purpose);
+            // What has been written since another caller took the buffer may wait for company.
+            if state.buffers_taken == taken {
+                self.start_write_back(file, &mut state, purpose);
+            }
             state.awaited_batch(purpose)
         };
         if let Some(number) = last {
@@ -264,6 +280,7 @@ impl Vfs {
             attributes: state.attributes.take(),
         };
         state.first_write = None;
+        state.buffers_taken += 1;
         if is_small && state.in_flight.is_empty() && self.log_write(state, &mut update, purpose).is_some() {
             self.dirty_bytes.fetch_sub(bytes, Ordering::SeqCst);
             return;
