@@ -127,6 +127,85 @@ fn copy_file_range_shares_blocks() {
 }
 
 #[test]
+fn thin_image_looks_thin_to_du_cp_and_tar() {
+    let Some(fixture) = Fixture::new(1, &["a", "b"]) else { return };
+    fixture.python(
+        "
+        PIECE, PIECES = 1 << 16, 100
+        def allocated(path):
+            return os.stat(path).st_blocks * 512
+        image = os.open('a/image', os.O_RDWR | os.O_CREAT)
+        os.ftruncate(image, 1 << 40)
+        data = random.randbytes(PIECE)
+        for number in range(PIECES):
+            os.pwrite(image, data, number << 33)
+        os.fsync(image)
+        assert allocated('a/image') == allocated('b/image') == PIECES * PIECE, os.stat('a/image')
+        assert os.lseek(image, PIECE, os.SEEK_DATA) == 1 << 33 and os.lseek(image, 0, os.SEEK_HOLE) == PIECE
+        shell('cp --reflink=never b/image copy; tar -C b -Scf image.tar image')
+        assert max(allocated('copy'), os.stat('image.tar').st_size) < 2 * PIECES * PIECE
+        assert os.pread(os.open('copy', os.O_RDONLY), PIECE, 99 << 33) == data
+        shell('fallocate --punch-hole --length 400G a/image; fallocate --zero-range --offset 400G --length 8G a/image')
+        assert allocated('a/image') == 49 * PIECE, os.stat('a/image')
+        ",
+    );
+}
+
+#[test]
+fn queued_direct_io_is_submitted_without_waiting() {
+    let Some(fixture) = Fixture::new(1, &["a"]) else { return };
+    fixture.python(
+        "
+        import platform
+        SETUP, SUBMIT, EVENTS = {'x86_64': (206, 209, 208)}.get(platform.machine(), (0, 2, 4))
+        READ, WRITE, PAGE = 0, 1, 4096
+        def call(*arguments):
+            return ctypes.CDLL(None).syscall(*map(ctypes.c_long, arguments))
+        context = ctypes.c_ulong()
+        assert call(SETUP, 16, ctypes.addressof(context)) == 0
+        def run(file, memory, requests, before_completion=lambda: None):
+            base = ctypes.addressof(ctypes.c_char.from_buffer(memory))
+            blocks = [ctypes.create_string_buffer(struct.pack('QIIHhIQQqQII', 0, 0, 0, code, 0, file, base + at, length, at, 0, 0, 0))
+                for code, at, length in requests]
+            pointers = (ctypes.c_void_p * len(blocks))(*map(ctypes.addressof, blocks))
+            assert call(SUBMIT, context.value, len(blocks), ctypes.addressof(pointers)) == len(blocks)
+            before_completion()
+            events = (ctypes.c_long * (4 * len(blocks)))()
+            assert call(EVENTS, context.value, len(blocks), len(blocks), ctypes.addressof(events), 0) == len(blocks)
+            assert sorted(events[2::4]) == sorted(length for _, _, length in requests), events[:]
+
+        old, new = random.randbytes(8 * PAGE), random.randbytes(8 * PAGE)
+        write('a/image', old)
+        image = os.open('a/image', os.O_RDWR | os.O_DIRECT)
+        memory = mmap.mmap(-1, len(new))
+        memory.write(new)
+        run(image, memory, [(WRITE, 0, PAGE)])
+        # Before Linux 6.6, a read first waits for the file's attributes.
+        reads = 4 if tuple(map(int, platform.release().split('.')[:2])) >= (6, 6) else 0
+        requests = [(WRITE if page < 4 else READ, page * PAGE, PAGE) for page in range(4 + reads)]
+        signal_mount('a', signal.SIGSTOP)
+        rescue = threading.Timer(20, signal_mount, ('a', signal.SIGCONT))
+        rescue.start()
+        def resume():
+            assert b'State:\\tT' in read('/proc/' + os.environ['PID_a'] + '/status'), 'io_submit has waited for the mount'
+            rescue.cancel()
+            signal_mount('a', signal.SIGCONT)
+        run(image, memory, requests, resume)
+        expected = new[:4 * PAGE] + old[4 * PAGE:]
+        assert read('a/image') == expected and memory[:(4 + reads) * PAGE] == expected[:(4 + reads) * PAGE]
+
+        # The kernel sends the parts of this append at once.
+        long = mmap.mmap(-1, 24 << 20)
+        long.write(random.randbytes(len(long)))
+        log = os.open('a/log', os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_DIRECT)
+        run(log, long, [(WRITE, 0, len(long))])
+        os.close(log)
+        assert read('a/log') == long[:]
+        ",
+    );
+}
+
+#[test]
 fn fstab_helper_mounts_in_the_background() {
     let Some(fixture) = Fixture::new(1, &[]) else { return };
     let helper = std::path::absolute("../packaging/mount.holdfast").unwrap();

@@ -58,9 +58,13 @@ impl Opened {
     pub(super) fn register(mut self, ino: INodeNo) -> (fuser::FileHandle, FopenFlags) {
         let file = self.file.take().expect("only this method and `drop` take the file");
         // Stale pages have been dropped already.
-        let mut flags = if file.bypasses_page_cache() { FopenFlags::FOPEN_DIRECT_IO } else { FopenFlags::FOPEN_KEEP_CACHE };
+        let mut flags =
+            if file.bypasses_page_cache() { FopenFlags::FOPEN_DIRECT_IO } else { FopenFlags::FOPEN_KEEP_CACHE };
         // The kernel still serializes appends, and writes that extend the file.
-        flags.set(FopenFlags::FOPEN_PARALLEL_DIRECT_WRITES, file.prefers_direct_io && file.flags.contains(OFlags::DIRECT));
+        flags.set(
+            FopenFlags::FOPEN_PARALLEL_DIRECT_WRITES,
+            file.prefers_direct_io && file.flags.contains(OFlags::DIRECT),
+        );
         self.state.inodes.open(ino, &self.stat, file.is_writer());
         (self.state.files.insert(file), flags)
     }

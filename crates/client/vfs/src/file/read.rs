@@ -358,7 +358,13 @@ impl Vfs {
         Ok(pieces)
     }
 
-    async fn fetch_part(&self, node: Node, slice: Slice, extent: Extent, pattern: Pattern) -> Result<Piece, ClientError> {
+    async fn fetch_part(
+        &self,
+        node: Node,
+        slice: Slice,
+        extent: Extent,
+        pattern: Pattern,
+    ) -> Result<Piece, ClientError> {
         if pattern == Pattern::Sequential {
             return slice.piece(node, &extent, &self.load_slice(node, slice, &extent).await?);
         }
@@ -486,10 +492,11 @@ impl Vfs {
             }
         }
         let vfs = self.shared();
-        let load = futures::stream::iter(blocks).for_each_concurrent(SIBLINGS_IN_FLIGHT, move |(node, (slice, extent))| {
-            let vfs = Arc::clone(&vfs);
-            async move { drop(vfs.load_slice(node, slice, &extent).await) }
-        });
+        let load =
+            futures::stream::iter(blocks).for_each_concurrent(SIBLINGS_IN_FLIGHT, move |(node, (slice, extent))| {
+                let vfs = Arc::clone(&vfs);
+                async move { drop(vfs.load_slice(node, slice, &extent).await) }
+            });
         self.tasks.spawn("read-ahead", OnError::Log, Requester::propagate(load));
         true
     }

@@ -523,7 +523,13 @@ impl Vfs {
     }
 
     /// Applies a write to the cached version, if a lease has kept other clients from changing the file since `started`.
-    fn learn_leased_write(&self, local: &mut Local, batch: &Batch, published: &Published, started: Stamp) -> Option<()> {
+    fn learn_leased_write(
+        &self,
+        local: &mut Local,
+        batch: &Batch,
+        published: &Published,
+        started: Stamp,
+    ) -> Option<()> {
         let lin = batch.update.lin;
         if started.precedes(local.tree.covering(lin)?.since) {
             return None;

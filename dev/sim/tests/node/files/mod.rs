@@ -19,3 +19,4 @@ mod sessions;
 mod snapshots;
 mod streams;
 mod updates;
+mod virtual_disks;

@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use nfs3_types::nfs3::stable_how::UNSTABLE;
+use nfs3_types::nfs3::{NFS_PROGRAM, READ3args, READ3res};
 use sim::cluster::{simulate, sleep};
 
 use super::Fixture;
+use super::client::status;
 use super::client4::{READ, Session, WRITE, op, opcode, put};
 
 /// More than the commits of all periodic work during a measurement, which the averages round away.
@@ -103,4 +105,33 @@ fn concurrent_opens_of_one_client_share_commits(fixture: &Fixture) {
     }
     sleep(Duration::from_secs(1));
     assert_eq!(fixture.cluster.cli(1).rows("fs open /home").len(), 2 * names.len());
+}
+
+#[test]
+fn virtual_disk_is_listed_once_and_looks_thin() {
+    const PAGE: usize = 4096;
+    simulate(|| {
+        let fixture = Fixture::new(1);
+        let home = fixture.export("home");
+        let client = fixture.client(1, 1000);
+        let disk = client.create(&home, "disk", 0o644).unwrap();
+        let read = |offset| {
+            let arguments = READ3args { file: disk.clone(), offset, count: PAGE as u32 };
+            status(client.nfs::<READ3res<'static>>(NFS_PROGRAM::NFSPROC3_READ, &arguments)).unwrap().data.to_vec()
+        };
+        client.write(&disk, 1 << 40, &[0; PAGE], UNSTABLE).unwrap();
+        client.commit(&disk).unwrap();
+        let before = total_fetches(&fixture);
+        for round in 1..=100_u8 {
+            client.write(&disk, u64::from(round) << 30, &[round; PAGE], UNSTABLE).unwrap();
+            client.commit(&disk).unwrap();
+            let earlier = round.div_ceil(2);
+            assert!(read(u64::from(earlier) << 30) == [earlier; PAGE], "round {round}");
+        }
+        let fetches = total_fetches(&fixture) - before;
+        assert!(fetches <= 10, "{fetches} requests for attributes and extents");
+        assert_eq!(client.stat(&disk).unwrap().used, 101 * PAGE as u64);
+        let stat = fixture.cluster.cli(1).json("fs stat /home/disk");
+        assert_eq!((&stat["allocated_bytes"], &stat["extents"]), (&(101 * PAGE).into(), &101.into()));
+    });
 }

@@ -180,11 +180,7 @@ pub async fn stat(arguments: StatArguments, invocation: &mut Invocation) -> Resu
 }
 
 /// Returns the number of a regular file's extents. They are listed only if its inode does not count them.
-async fn count_extents(
-    client: &Client,
-    inode: &Inode,
-    snapshot: Option<SnapshotId>,
-) -> Result<Option<u64>> {
+async fn count_extents(client: &Client, inode: &Inode, snapshot: Option<SnapshotId>) -> Result<Option<u64>> {
     if inode.attributes.kind != FileKind::File || inode.extent_count.is_some() {
         return Ok(inode.extent_count);
     }
