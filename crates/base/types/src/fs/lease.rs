@@ -65,6 +65,9 @@ pub struct LeaseConflict {
     pub keep_shared: bool,
     /// The session that made the request, whose own leases do not conflict.
     pub requester: Option<SessionId>,
+    /// The directory above them that the request moves out of their holders' export, if that is the conflict.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub moved: Option<Lin>,
 }
 
 /// A change from a session's log. Its position makes it idempotent, so it needs no request key.

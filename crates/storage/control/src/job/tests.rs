@@ -334,7 +334,7 @@ async fn open_and_ended_jobs_are_bounded_but_a_failure_stays() {
 
 #[test]
 fn waiting_too_long_for_a_lease_only_interrupts_a_job() {
-    let conflict = types::LeaseConflict { directories: Vec::new(), keep_shared: false, requester: None };
+    let conflict = types::LeaseConflict { directories: Vec::new(), keep_shared: false, requester: None, moved: None };
     for error in [types::OperationError::Leased(conflict), types::OperationError::Deferred] {
         assert!(matches!(JobError::from(Failure::from(error)), JobError::Interrupted(_)));
     }

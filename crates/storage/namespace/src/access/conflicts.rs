@@ -63,7 +63,7 @@ pub fn check_targets<'a>(
     }
     directories.sort_unstable();
     directories.dedup();
-    Err(OperationError::Leased(LeaseConflict { directories, keep_shared, requester: accessor.session }).into())
+    Err(OperationError::Leased(LeaseConflict { directories, keep_shared, requester: accessor.session, moved: None }).into())
 }
 
 /// Returns the directories whose leases cover an inode.
@@ -85,6 +85,9 @@ impl Transaction<'_> {
         }
         let accessor = Accessor { session: self.caller, root: subject.map(|subject| subject.root) };
         self.check_targets(accessor, modified_by(change), false)?;
+        if let Change::Rename(rename) = change {
+            self.check_departures(accessor, rename)?;
+        }
         let read = match *change {
             // An SMB client that caches a file grants locks on it by itself.
             Change::Lock { lin, .. } if self.is_leased_to_smb_server(lin)? => {

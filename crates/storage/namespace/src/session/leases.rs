@@ -124,7 +124,7 @@ impl Transaction<'_> {
             let has_room = held.is_some()
                 || (row.leases.held.all < LEASES_MAX
                     && lease.as_ref().is_none_or(|lease| lease.holders.len() < HOLDERS_MAX));
-            if has_room && self.is_available(directory, lease.as_ref(), mode)? {
+            if has_room && self.is_available(directory, lease.as_ref(), mode)? && !self.is_departing(&row, directory)? {
                 self.set_lease(SessionLeaseKey { session, directory }, held.max(Some(mode)), &mut row.leases.held)?;
                 granted.push(directory);
             }
@@ -250,7 +250,7 @@ impl Transaction<'_> {
     }
 
     fn recall_leases(&mut self, conflict: &LeaseConflict) -> Result<()> {
-        let &LeaseConflict { ref directories, keep_shared, requester } = conflict;
+        let &LeaseConflict { ref directories, keep_shared, requester, moved } = conflict;
         let until = self.now().plus(COOLDOWN);
         for directory in directories {
             let Some(lease) = self.row::<Leases>(directory)? else { continue };
@@ -261,6 +261,7 @@ impl Transaction<'_> {
             }
             for session in holders {
                 self.issue_recall(RecallKey { session, directory: Some(*directory) }, keep_shared)?;
+                moved.map_or(Ok(()), |moved| self.note_departure(session, moved))?;
             }
             let mut cooldown = self.row::<Cooldowns>(directory)?.unwrap_or_default();
             cooldown.exclusive_from = until;

@@ -10,6 +10,7 @@
 
 pub mod change_log;
 pub mod closed;
+mod departures;
 pub mod handles;
 pub mod leases;
 pub mod locks;

@@ -78,6 +78,17 @@ pub struct SessionLeases {
     /// The root of the export in which it last asked for leases.
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
     pub export_root: Option<types::Lin>,
+    /// The latest move out of that export which has recalled its leases.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub departure: Option<Departure>,
+}
+
+/// The move of a directory out of an export.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Departure {
+    pub directory: types::Lin,
+    /// The state time of its first recall.
+    pub since: Timestamp,
 }
 
 /// What a session has been promised. The default is no allowance.

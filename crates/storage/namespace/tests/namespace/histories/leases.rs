@@ -72,6 +72,7 @@ impl History {
                     directories: leased.into_iter().chain([self.directory()]).collect(),
                     keep_shared: self.below(2) == 0,
                     requester: (self.below(2) == 0).then_some(session),
+                    moved: None,
                 })
             }
         }

@@ -4,7 +4,7 @@ use namespace::{Accessor, ChangeFlags};
 use types::{
     Anchor, AttributeChanges, Change, Condition, Content, Create, Credentials, FileKind, Headroom, Import, ImportLock,
     ImportStep, LEASES_MAX, LeaseMode, LeaseOperation, Limits, Lin, LoggedChange, NewInode, Operation, OperationError,
-    Outcome, QuotaOperation, RecordUpdate, Request, RequestKey, SessionId, Subject,
+    Outcome, QuotaOperation, RecordUpdate, RenameMode, Request, RequestKey, SessionId, Subject,
 };
 
 use crate::fixture::{Fixture, OperationResult, attributes, create, iterator_seeks, name, request};
@@ -100,7 +100,7 @@ fn cooldown_of_exclusive_leases_is_shortened_once_a_minute() {
     let run = |fixture: &mut Fixture, operation| fixture.run(Operation::Lease(operation)).unwrap();
     // Each entry advances the fixture's clock by a second.
     let recall_and_shorten = |fixture: &mut Fixture| {
-        let conflict = types::LeaseConflict { directories: vec![parent], keep_shared: false, requester: None };
+        let conflict = types::LeaseConflict { directories: vec![parent], keep_shared: false, requester: None, moved: None };
         run(fixture, LeaseOperation::Recall(conflict));
         let recalls = vec![types::Recall { directory: Some(parent), keep_shared: false }];
         logged(fixture, session, None, Change::ReleaseLeases { recalls }).unwrap();
@@ -187,6 +187,39 @@ fn export_grants_leases_by_permission_and_ignores_those_outside() {
     assert_eq!(create_in(outside), Err(OperationError::NoInode { lin: outside }), "a guessed LIN recalls nothing");
     assert!(is_leased(&create_in(closed)), "the holder may have changed the mode");
     fixture.view().check_leases(Accessor { session: None, root: Some(root) }, [outside]).unwrap();
+}
+
+#[test]
+fn move_out_of_an_export_recalls_the_leases_below_for_a_limited_time() {
+    let (mut fixture, session) = Fixture::with_pool();
+    let [root, other] = ["export", "other"].map(|name| fixture.directory(Lin::ROOT, name));
+    let [moved, stays] = ["moved", "stays"].map(|name| fixture.directory(root, name));
+    let [leased, wanted] = ["leased", "wanted"].map(|name| fixture.directory(moved, name));
+    let client = subject(root, Credentials::ROOT);
+    let acquire = |fixture: &mut Fixture, directories| {
+        logged(fixture, session, Some(&client), Change::AcquireLeases { directories, mode: LeaseMode::Exclusive })
+    };
+    assert_eq!(acquire(&mut fixture, vec![leased]), Ok(Outcome::Leases(vec![leased])));
+    fixture.rename((root, "moved"), (stays, "moved"), RenameMode::Replace).expect("it stays in the export");
+    fixture.rename((stays, "moved"), (root, "moved"), RenameMode::Replace).unwrap();
+    fixture.rename((Lin::ROOT, "export"), (other, "export"), RenameMode::Replace).expect("the export moves along");
+
+    let conflict =
+        types::LeaseConflict { directories: vec![leased], keep_shared: false, requester: None, moved: Some(moved) };
+    let rejection = Err(OperationError::Leased(conflict.clone()));
+    fixture.file(Lin::ROOT, "file");
+    assert_eq!(fixture.rename((Lin::ROOT, "file"), (root, "moved"), RenameMode::Exchange), rejection);
+    let move_out = |fixture: &mut Fixture| fixture.rename((root, "moved"), (Lin::ROOT, "moved"), RenameMode::Replace);
+    assert_eq!(move_out(&mut fixture), rejection);
+    // Each entry advances the fixture's clock by a second.
+    let recall = Operation::Lease(LeaseOperation::Recall(conflict));
+    fixture.run(recall.clone()).unwrap();
+    assert_eq!(acquire(&mut fixture, vec![wanted, stays]), Ok(Outcome::Leases(vec![stays])));
+    assert_eq!(move_out(&mut fixture), rejection);
+    fixture.run(recall).unwrap();
+    assert_eq!(move_out(&mut fixture), rejection);
+    move_out(&mut fixture).expect("the holder has had five seconds");
+    fixture.check();
 }
 
 #[test]
@@ -325,5 +358,5 @@ fn move_between_quotas_recalls_exclusive_leases_below() {
         .unwrap();
     let below = fixture.directory(tree, "below");
     assert_eq!(acquire(&mut fixture, session, &[below], LeaseMode::Exclusive), [below]);
-    assert!(is_leased(&fixture.rename((Lin::ROOT, "tree"), (limited, "tree"), types::RenameMode::Replace)));
+    assert!(is_leased(&fixture.rename((Lin::ROOT, "tree"), (limited, "tree"), RenameMode::Replace)));
 }
