@@ -252,6 +252,8 @@ impl Settings {
 smb ports = {PORT}
 server min protocol = SMB2_10
 server multi channel support = no
+# A dead client keeps its locks until its connection ends, which would take over two hours. The last option is in milliseconds.
+socket options = TCP_NODELAY SO_KEEPALIVE TCP_KEEPIDLE=10 TCP_KEEPINTVL=5 TCP_KEEPCNT=6 TCP_USER_TIMEOUT=40000
 server signing = mandatory
 restrict anonymous = 2
 # The daemon counts the failed logins in the log.
