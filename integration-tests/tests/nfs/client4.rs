@@ -25,6 +25,7 @@ const CLAIM_NULL: u32 = 0;
 const CLAIM_PREVIOUS: u32 = 1;
 const OPEN_DELEGATE_NONE: u32 = 0;
 const WRITE_LT: u32 = 2;
+const WRITEW_LT: u32 = 4;
 const UNSTABLE4: u32 = 0;
 const FATTR4_MODE: u32 = 33;
 
@@ -35,6 +36,7 @@ pub mod opcode {
     pub const COMMIT: u32 = 5;
     pub const GETFH: u32 = 10;
     pub const LOCK: u32 = 12;
+    pub const LOCKT: u32 = 13;
     pub const LOCKU: u32 = 14;
     pub const LOOKUP: u32 = 15;
     pub const LOOKUPP: u32 = 16;
@@ -187,6 +189,11 @@ impl Session {
         session
     }
 
+    /// Renews the lease.
+    pub fn renew(&mut self) {
+        self.call(&[]).unwrap();
+    }
+
     pub fn reclaim_complete(&mut self) {
         self.call(&[op(opcode::RECLAIM_COMPLETE).words(&[0])]).unwrap();
     }
@@ -241,7 +248,7 @@ impl Session {
             self.rpc.send_fragment(&record, true);
         }
         for _ in names {
-            assert_eq!(Results(self.rpc.receive_reply().unwrap().1).word(), 0);
+            assert_eq!(self.receive_status(), 0);
         }
     }
 
@@ -255,10 +262,37 @@ impl Session {
         self.call(&[put(&file.handle), op(opcode::CLOSE).words(&[0]).raw(&file.state)]).unwrap();
     }
 
-    /// Locks ten bytes exclusively, and returns the state ID of the locks.
+    /// Locks ten bytes exclusively, and returns the state ID of the locks. It asks as `F_SETLKW` does, and so is denied at once.
     pub fn lock(&mut self, file: &File, offset: u64, is_reclaim: bool) -> Result<Vec<u8>> {
-        let lock =
-            op(opcode::LOCK).words(&[WRITE_LT, is_reclaim.into()]).longs(&[offset, 10]).words(&[1, 0]).raw(&file.state);
+        self.lock_as([WRITEW_LT, is_reclaim.into()], file, offset)
+    }
+
+    /// Like [`Self::lock`], but as `F_SETLK`, which is denied only if the holder is alive.
+    pub fn try_lock(&mut self, file: &File, offset: u64) -> Result<Vec<u8>> {
+        self.lock_as([WRITE_LT, 0], file, offset)
+    }
+
+    /// Asks whether ten bytes could be locked exclusively (`F_GETLK`).
+    pub fn test_lock(&mut self, file: &File, offset: u64) -> Result<()> {
+        self.send_test_lock(file, offset);
+        let status = self.receive_status();
+        if status == 0 { Ok(()) } else { Err(status) }
+    }
+
+    /// Sends the request of [`Self::test_lock`], without waiting for the reply.
+    pub fn send_test_lock(&mut self, file: &File, offset: u64) {
+        self.sequence += 1;
+        let sequence = op(opcode::SEQUENCE).raw(&self.id).words(&[self.sequence, 0, 0, 0]);
+        let test = op(opcode::LOCKT).words(&[WRITE_LT]).longs(&[offset, 10, 0]).opaque("locker");
+        self.rpc.send_fragment(&compound_record(&self.rpc, 2, &[sequence, put(&file.handle), test]), true);
+    }
+
+    pub fn receive_status(&self) -> u32 {
+        Results(self.rpc.receive_reply().unwrap().1).word()
+    }
+
+    fn lock_as(&mut self, type_and_reclaim: [u32; 2], file: &File, offset: u64) -> Result<Vec<u8>> {
+        let lock = op(opcode::LOCK).words(&type_and_reclaim).longs(&[offset, 10]).words(&[1, 0]).raw(&file.state);
         Ok(self.call(&[put(&file.handle), lock.words(&[0]).longs(&[0]).opaque("locker")])?.take(16))
     }
 

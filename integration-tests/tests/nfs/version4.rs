@@ -1,6 +1,8 @@
 //! The opens and locks of NFSv4 against those of a mount.
 
-use testkit::cluster::free_ports;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use testkit::cluster::{eventually, free_ports};
 
 use super::client::Client;
 use super::client4::{BOTH, READ, Session, WRITE};
@@ -19,17 +21,27 @@ fn locks_conflict_with_those_of_a_mount() {
     let home = session.lookup("home").unwrap();
     let file = session.open(&home, "file", BOTH, 0).unwrap();
     let locks = session.lock(&file, 0, false).unwrap();
-    fixture.python(
-        "
+    let script = "
     file = open('a/home/file', 'r+')
     fails(errno.EAGAIN, fcntl.lockf, file, fcntl.LOCK_SH | fcntl.LOCK_NB, 1, 9)
-    fcntl.lockf(file, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, 10)",
-    );
+    fcntl.lockf(file, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, 10)";
+    // The mount reports the lock only once its holder has shown that it is alive.
+    let is_done = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            eventually("the mount's answer", || {
+                session.renew();
+                is_done.load(Ordering::SeqCst)
+            });
+        });
+        fixture.python(script);
+        is_done.store(true, Ordering::SeqCst);
+    });
     session.unlock(&file, &locks, 0).unwrap();
 
     let mounted = std::fs::OpenOptions::new().write(true).open(fixture.cluster.path("a/home/file")).unwrap();
     rustix::fs::fcntl_lock(&mounted, rustix::fs::FlockOperation::NonBlockingLockExclusive).unwrap();
-    assert_eq!(session.lock(&file, 0, false), Err(DENIED));
+    assert_eq!(session.try_lock(&file, 0), Err(DENIED));
     drop(mounted);
     session.lock(&file, 0, false).unwrap();
 

@@ -3,14 +3,15 @@
 //! Any node can resume such a session. It skips far ahead in the sequence numbers, so the state machine rejects whatever the
 //! previous node still proposes, including the end of the session.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
 use cluster::{ClusterError, ReplicatedState};
 use namespace::SessionState;
 use runtime::Clock;
 use rustix::io::Errno;
 use tokio::sync::watch;
-use types::{Author, Change, Lin, Lock, Operation, OperationError, Outcome, Principal, Request, RequestKey, SessionId};
+use types::{Author, Change, HeldLock, Lin, Lock, Operation, OperationError, Outcome, Principal, Recall, Request, RequestKey, Revision, SessionId};
 use vfs::{Error, Node, Result};
 
 use crate::{Access, Gateway, errno, retry};
@@ -30,7 +31,7 @@ pub enum SessionError {
     /// The session has expired, or another node has resumed it.
     Lost,
     /// Another owner holds this conflicting lock.
-    Locked(Lock),
+    Locked(HeldLock),
     /// Any other reason. After `EAGAIN`, the outcome is unknown.
     #[from]
     Failed(Error),
@@ -95,6 +96,21 @@ impl Gateway {
         let mut session = self.client_session(found.id, found.low_water.saturating_add(skipped));
         session.renew().await?;
         Ok(session)
+    }
+
+    /// Returns whether the holder of a lock has shown, within a few seconds, that it is alive after this call began.
+    pub async fn probe_holder(&self, holder: SessionId) -> Result<bool> {
+        self.state.probe_holder(holder).await.map_err(errno)
+    }
+
+    /// Returns the sessions that are being probed, each with the revision of its probe. Waits up to `limit` for them to differ
+    /// from `known`.
+    pub async fn probes(
+        &self,
+        known: &BTreeMap<SessionId, Revision>,
+        limit: Duration,
+    ) -> Result<BTreeMap<SessionId, Revision>> {
+        self.state.flush_requests(known, limit).await.map_err(errno)
     }
 
     fn client_session(&self, id: SessionId, next_sequence: u64) -> ClientSession {
@@ -169,6 +185,14 @@ impl ClientSession {
         self.propose(vec![Operation::Change(Change::CloseHandle { lin: Lin::ROOT })]).await
     }
 
+    /// Tells those who probe the session that its client is alive. Unlike a release, this is not repeated after a failure,
+    /// because it would then answer a later probe.
+    pub async fn answer_probe(&mut self) -> Result<(), SessionError> {
+        self.commit_releases().await?;
+        let recalls = vec![Recall { directory: None, keep_shared: false }];
+        self.propose(vec![Operation::Change(Change::ReleaseLeases { recalls })]).await
+    }
+
     /// Ends the session, unless another node has resumed it.
     pub async fn close(mut self) -> Result<(), SessionError> {
         self.propose(vec![Operation::CloseSession { session: self.id }]).await
@@ -224,7 +248,7 @@ impl ClientSession {
         results.into_iter().try_for_each(|result| match result {
             Ok(_) => Ok(()),
             Err(OperationError::NoSession { .. } | OperationError::OutsideWindow { .. }) => Err(SessionError::Lost),
-            Err(OperationError::Locked { held, .. }) => Err(SessionError::Locked(held.lock)),
+            Err(OperationError::Locked { held, .. }) => Err(SessionError::Locked(held)),
             Err(error) => Err(errno(error.into()).into()),
         })
     }

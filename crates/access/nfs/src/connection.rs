@@ -63,6 +63,7 @@ pub async fn serve(server: Server, listener: TcpListener, connections: Connectio
     let shutdown = tasks.shutdown();
     let address_budgets = PerKey::default();
     tasks.spawn("handles", OnError::Exit, v4::maintain_handles(Arc::clone(&server), tasks.clone()));
+    tasks.spawn("probes", OnError::Exit, v4::answer_probes(Arc::clone(&server), tasks.clone()));
     tasks.spawn("leases", OnError::Exit, v4::maintain_leases(Arc::clone(&server), tasks.clone()));
     loop {
         let (stream, peer) = match shutdown.unless_cancelled(listener.accept()).await {

@@ -1,4 +1,5 @@
-//! The back channel of a session (RFC 8881, section 2.10.3.1). Its only callback is `CB_NOTIFY_LOCK` (section 20.11).
+//! The back channel of a session (RFC 8881, section 2.10.3.1). Its callbacks are `CB_NOTIFY_LOCK` (section 20.11), and
+//! a `CB_SEQUENCE` alone, which asks whether the client is alive.
 //!
 //! A notification is a hint, and reserves nothing: the client asks for the lock again, as it also does from time to time without
 //! one. Locks are released through any node, or expire, so a task polls this node's copy of the state while a session has waiters.
@@ -23,7 +24,7 @@ const VERSION: u32 = 1;
 const CB_COMPOUND: u32 = 1;
 const CB_SEQUENCE: u32 = 11;
 const CB_NOTIFY_LOCK: u32 = 13;
-/// The number of operations in a callback.
+/// The most operations in a callback.
 pub const OPERATIONS: u32 = 2;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -57,6 +58,9 @@ pub struct BackChannel {
     session: SessionKey,
     minor_version: u32,
     callback: Callback,
+    /// The sequence number of the last callback that the client has received. They all use the first slot, so this is locked
+    /// during each.
+    sequence: tokio::sync::Mutex<u32>,
     state: Mutex<State>,
 }
 
@@ -64,15 +68,13 @@ pub struct BackChannel {
 struct State {
     /// `None` until the client binds one.
     connection: Option<Weak<Connection>>,
-    /// That of the last callback that the client has received. They all use the first slot.
-    sequence: u32,
     waiters: Vec<Arc<Waiter>>,
     has_task: bool,
 }
 
 impl BackChannel {
     pub fn new(gateway: Arc<Gateway>, session: SessionKey, minor_version: u32, callback: Callback) -> Arc<Self> {
-        Arc::new(Self { gateway, session, minor_version, callback, state: Mutex::default() })
+        Arc::new(Self { gateway, session, minor_version, callback, sequence: tokio::sync::Mutex::default(), state: Mutex::default() })
     }
 
     pub fn bind(&self, connection: Weak<Connection>) {
@@ -126,17 +128,23 @@ impl BackChannel {
         let wanted = waiters.iter().map(|waiter| (waiter.lin, waiter.wanted)).collect();
         let conflicts = self.gateway.have_conflicts(wanted).await.ok()?;
         for (waiter, _) in waiters.into_iter().zip(conflicts).filter(|(_, has_conflict)| !has_conflict) {
-            self.notify(&waiter).await?;
+            self.call(Some(&waiter)).await.filter(|status| *status == Status::OK)?;
             // The client may already have been denied again, and that waiter must stay.
             self.state.lock().waiters.retain(|other| !Arc::ptr_eq(other, &waiter));
         }
         Some(())
     }
 
-    /// Returns `None` if the client may not have received the notification.
-    async fn notify(&self, waiter: &Waiter) -> Option<()> {
+    /// Returns whether the client replies to a callback. Any status shows that it is alive.
+    pub async fn ping(&self) -> bool {
+        self.call(None).await.is_some()
+    }
+
+    /// Sends a callback, with a notification if there is a waiter. Returns the status of its `CB_SEQUENCE`, or `None` without a reply.
+    async fn call(&self, waiter: Option<&Waiter>) -> Option<Status> {
+        let mut received = self.sequence.lock().await;
         let connection = self.state.lock().connection.as_ref()?.upgrade()?;
-        let sequence = self.state.lock().sequence.wrapping_add(1);
+        let sequence = received.wrapping_add(1);
         let xid = self.gateway.client_options().seed.u64() as u32;
         let Some(reply) = connection.call_back(xid, self.encode(xid, sequence, waiter)).await else {
             self.bind(Weak::new());
@@ -145,21 +153,24 @@ impl BackChannel {
         let status = sequence_status(reply)?;
         // The last two mean that an earlier callback has arrived, although its reply has not.
         if matches!(status, Status::OK | Status::RETRY_UNCACHED_REP | Status::SEQ_FALSE_RETRY) {
-            self.state.lock().sequence = sequence;
+            *received = sequence;
         }
-        (status == Status::OK).then_some(())
+        Some(status)
     }
 
-    fn encode(&self, xid: u32, sequence: u32, waiter: &Waiter) -> Bytes {
+    fn encode(&self, xid: u32, sequence: u32, waiter: Option<&Waiter>) -> Bytes {
         let tag = b"";
         let callback_ident = 0;
+        let operations = if waiter.is_some() { OPERATIONS } else { 1 };
         let slot = 0;
         let must_cache = false;
         let referring_calls = 0;
         let mut call = rpc::start_call(xid, [self.callback.program, VERSION, CB_COMPOUND], &self.callback.credentials);
-        call.opaque(tag).u32(self.minor_version).u32(callback_ident).u32(OPERATIONS).u32(CB_SEQUENCE);
+        call.opaque(tag).u32(self.minor_version).u32(callback_ident).u32(operations).u32(CB_SEQUENCE);
         self.session.encode(&mut call).u32(sequence).u32(slot).u32(slot).bool(must_cache).u32(referring_calls);
-        call.u32(CB_NOTIFY_LOCK).opaque(&waiter.handle).u64(self.session.client).opaque(&waiter.owner);
+        if let Some(waiter) = waiter {
+            call.u32(CB_NOTIFY_LOCK).opaque(&waiter.handle).u64(self.session.client).opaque(&waiter.owner);
+        }
         call.0.freeze()
     }
 }

@@ -13,11 +13,12 @@ use gateway::{Access, AddressLease, ClientSession, Gateway, RequestSlot, Session
 use parking_lot::Mutex;
 use runtime::limits::{Account, Charge};
 use tokio::time::Instant;
-use types::{Change, LOCK_LEASE, Lin, Lock, LockRange, SessionId};
+use types::{Change, HeldLock, LOCK_LEASE, Lin, Lock, LockRange, SessionId};
 use vfs::{Node, View};
 
 use super::files::{FileState, Files, Kind};
 use super::handles::{Due, Handles};
+use super::liveness::Liveness;
 use super::status::{Result, Status};
 use super::xdr::StateId;
 
@@ -33,6 +34,7 @@ pub struct Client {
     pub id: u64,
     pub files: Mutex<Files>,
     pub handles: Mutex<Handles>,
+    pub liveness: Liveness,
     /// Each serializes the opens and closes of some files, and is taken before `session`.
     file_locks: Vec<tokio::sync::Mutex<()>>,
     /// Locked while [`Self::maintain_handles`] runs.
@@ -78,6 +80,7 @@ impl Client {
             id: gateway.client_options().seed.u64(),
             files: Mutex::default(),
             handles: Mutex::default(),
+            liveness: Liveness::new(),
             file_locks: std::iter::repeat_with(tokio::sync::Mutex::default).take(FILE_LOCKS).collect(),
             maintaining_handles: tokio::sync::Mutex::default(),
             maintained: tokio::sync::Mutex::new(gateway.client_options().clock.now()),
@@ -233,7 +236,7 @@ impl ClientGuard<'_> {
     }
 
     /// Commits a change for a caller, and returns the lock that prevents it, if any.
-    pub async fn execute(&mut self, caller: &Access, change: Change) -> Result<Option<Lock>> {
+    pub async fn execute(&mut self, caller: &Access, change: Change) -> Result<Option<HeldLock>> {
         let sent = self.client.now();
         let result = self.session().await?.execute(caller, change).await;
         self.record(result, sent)
@@ -360,6 +363,14 @@ impl ClientGuard<'_> {
         self.record(result, sent).map(drop)
     }
 
+    /// Answers the probe that is outstanding for the session.
+    pub async fn answer_probe(&mut self) -> Result<()> {
+        let sent = self.client.now();
+        let Some(session) = self.session.as_mut() else { return Ok(()) };
+        let result = session.answer_probe().await;
+        self.record(result, sent).map(drop)
+    }
+
     /// Marks the client as lost, and leaves its session to be resumed or to expire.
     fn abandon(&mut self) {
         self.client.is_lost.store(true, Ordering::SeqCst);
@@ -384,7 +395,7 @@ impl ClientGuard<'_> {
         }
     }
 
-    fn record(&mut self, result: Result<(), SessionError>, sent: Instant) -> Result<Option<Lock>> {
+    fn record(&mut self, result: Result<(), SessionError>, sent: Instant) -> Result<Option<HeldLock>> {
         let conflict = match result {
             Ok(()) => None,
             Err(SessionError::Locked(lock)) => Some(lock),

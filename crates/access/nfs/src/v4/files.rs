@@ -98,6 +98,12 @@ impl Files {
         self.by_node.get(&node).into_iter().flatten().filter_map(|key| Some(self.states.get(key)?.0))
     }
 
+    /// Returns a number that changes with each `OPEN` of a file, or `None` unless the file is open.
+    pub fn open_stamp(&self, node: Node) -> Option<u64> {
+        let opens = self.of(node).filter(|state| state.share().is_some());
+        opens.map(|open| open.id.other.1.wrapping_add(open.id.sequence.into())).reduce(u64::wrapping_add)
+    }
+
     pub fn is_empty(&self) -> bool {
         self.states.is_empty()
     }

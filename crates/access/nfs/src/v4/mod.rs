@@ -6,6 +6,7 @@
 //! | `registry`, `session` | client IDs, leases, sessions and their reply caches, all local to this node |
 //! | `client`, `files` | a client's state IDs, and the cluster session that has its opens and locks |
 //! | `back_channel` | the notification of clients that wait for locks |
+//! | `liveness` | whether the holder of a lock is alive |
 //! | `handles` | the closes that are committed after their replies |
 //! | `operations` | the execution of a `COMPOUND` |
 //!
@@ -17,6 +18,7 @@ mod back_channel;
 mod client;
 mod files;
 mod handles;
+mod liveness;
 pub mod opcode;
 mod operations;
 mod registry;
@@ -38,6 +40,7 @@ use runtime::{OnError, Tasks};
 #[cfg(feature = "fuzzing")]
 pub use self::back_channel::sequence_status;
 pub use self::handles::maintain_handles;
+pub use self::liveness::answer_probes;
 pub use self::operations::execute;
 use self::registry::Registry;
 #[cfg(feature = "fuzzing")]

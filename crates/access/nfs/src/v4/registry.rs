@@ -14,13 +14,14 @@ use tokio::time::Instant;
 use types::FIRST_UNPRIVILEGED_PORT;
 
 use super::LEASE;
+use super::back_channel::BackChannel;
 use super::client::Client;
 use super::session::{Channel, Session, SessionKey};
 use super::status::{Result, Status};
 
 const SESSIONS_PER_CLIENT: usize = 4;
 /// Allows for a renewal that is in transit.
-const EXPIRY: Duration = LEASE.saturating_add(Duration::from_secs(5));
+pub const EXPIRY: Duration = LEASE.saturating_add(Duration::from_secs(5));
 
 /// The two ends of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,6 +107,12 @@ pub struct Registry {
 impl Registry {
     pub fn clients(&self) -> impl Iterator<Item = &Arc<Client>> {
         self.records.values().map(|record| &record.client)
+    }
+
+    /// Returns the back channels of a client's sessions.
+    pub fn back_channels(&self, client: &Client) -> Vec<Arc<BackChannel>> {
+        let sessions = self.records.get(&client.id).into_iter().flat_map(|record| &record.sessions);
+        sessions.filter_map(|session| session.back_channel.get().cloned()).collect()
     }
 
     pub fn confirmed_client(&self, identity: &Identity) -> Option<Arc<Client>> {

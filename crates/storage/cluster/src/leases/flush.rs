@@ -126,7 +126,7 @@ impl ReplicatedState {
     }
 
     /// Returns whether the holder of a lock has shown, within a few seconds, that it is alive after this call began
-    /// (docs/protocols/access.md#locks-of-dead-mounts). An NFS client cannot be probed, and counts as alive.
+    /// (docs/protocols/access.md#locks-of-dead-clients).
     ///
     /// # Errors
     /// Raft failed.
@@ -134,14 +134,34 @@ impl ReplicatedState {
     pub async fn probe_holder(&self, holder: SessionId) -> Result<bool> {
         let read = move |view: View| view.session(holder).map(|session| (view.revision(), session));
         let (revision, Some(before)) = self.read(read).await? else { return Ok(false) };
-        if before.is_nfs_client() {
-            return Ok(true);
-        }
         let silent = self.flush(revision, BTreeSet::from([holder]), LeaseOperation::ProbeSessions).await?;
         let after = self.read_local(move |view: View| view.session(holder)).await?;
-        // The request also disappears when the session ends or its leases are revoked. Only an answer advances its log.
+        // The request also disappears when the session ends or its leases are revoked. Only an answer advances its log. An NFS
+        // client has neither leases nor a log.
         let has_advanced = |log: LogPosition| log.epoch == before.log.epoch && log.index > before.log.index;
-        Ok(silent.is_empty() && after.is_some_and(|after| has_advanced(after.log)))
+        Ok(silent.is_empty() && after.is_some_and(|after| after.is_nfs_client() || has_advanced(after.log)))
+    }
+
+    /// Returns the sessions that have a flush request to answer according to this node's state, each with the revision that issued
+    /// it. Waits up to `limit` for them to differ from `known`.
+    ///
+    /// # Errors
+    /// The local state cannot be read.
+    #[runtime::boxed]
+    pub async fn flush_requests(
+        &self,
+        known: &BTreeMap<SessionId, Revision>,
+        limit: Duration,
+    ) -> Result<BTreeMap<SessionId, Revision>> {
+        let read = |view: &View| -> Result<BTreeMap<SessionId, Revision>> {
+            let mut requests = BTreeMap::new();
+            for found in view.recalls(None) {
+                let found = found?;
+                requests.extend(found.recall.directory.is_none().then_some((found.session, found.issued)));
+            }
+            Ok(requests)
+        };
+        self.watch_recalls(self.clock.now() + limit, read, |requests| requests != known).await
     }
 
     /// Makes the holders of leases read the settings of their export and user again, which they do before they answer

@@ -87,7 +87,7 @@ fn writes_end_with_the_session_that_has_their_locks() {
 
 #[test]
 fn flock_of_a_linux_client_excludes_that_of_a_mount() {
-    const WRITE_LT: u32 = 2;
+    const WRITEW_LT: u32 = 4;
     const DENIED: u32 = 10_010;
     simulate(|| {
         let fixture = Fixture::new(1);
@@ -95,7 +95,7 @@ fn flock_of_a_linux_client_excludes_that_of_a_mount() {
         let mut linux = Session::new(fixture.client(1, 0), "linux");
         let home = linux.lookup("home").unwrap();
         let file = linux.open(&home, "file", BOTH, 0).unwrap();
-        let lock = op(opcode::LOCK).words(&[WRITE_LT, 0]).longs(&[0, u64::MAX]).words(&[1, 0]).raw(&file.state);
+        let lock = op(opcode::LOCK).words(&[WRITEW_LT, 0]).longs(&[0, u64::MAX]).words(&[1, 0]).raw(&file.state);
         let nfs_flock = [put(&file.handle), lock.words(&[0]).longs(&[0]).opaque("locker")];
 
         let runtime = Runtime::new().unwrap();

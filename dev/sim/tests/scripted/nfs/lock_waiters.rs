@@ -8,7 +8,7 @@ use super::client4::{BOTH, CALLBACK_PROGRAM, File, Op, Session, compound, op, op
 
 const DENIED: u32 = 10_010;
 const WRITEW_LT: u32 = 4;
-const CB_SEQUENCE: u32 = 11;
+pub const CB_SEQUENCE: u32 = 11;
 const CB_NOTIFY_LOCK: u32 = 13;
 const CB_PATH_DOWN_SESSION: u32 = 0x200;
 
@@ -48,7 +48,8 @@ struct Contended {
     wanted: File,
 }
 
-fn bind_back_channel(fixture: &Fixture, session: &Session) -> Client {
+/// Binds a new connection to node 2.
+pub fn bind_back_channel(fixture: &Fixture, session: &Session) -> Client {
     const BACK: u32 = 2;
     let connection = fixture.client(2, 0);
     compound(&connection, 2, &[op(opcode::BIND_CONN_TO_SESSION).raw(&session.id).words(&[BACK, 0])]).unwrap();

@@ -11,6 +11,7 @@ mod costs;
 mod deferred;
 mod fencing;
 mod groups;
+mod liveness;
 mod lock_waiters;
 mod nodes;
 mod protocol;

@@ -8,6 +8,7 @@ use super::Compound;
 use crate::procedures::Context;
 use crate::v4::back_channel::{WAITER_LIFETIME, Waiter};
 use crate::v4::files::{Kind, READ, WRITE};
+use crate::v4::liveness::confirm_holder;
 use crate::v4::request::{self, READ_LT, WRITE_LT};
 use crate::v4::status::{Result, Status};
 use crate::v4::xdr::StateId;
@@ -50,10 +51,14 @@ impl Compound<'_> {
             if known.is_none() {
                 client.files.lock().remove(state.id.other);
             }
+            // The holder may be waiting for this client's answer to a probe.
+            drop(guard);
             if is_blocking {
                 self.notify_when_free(context.export_id, node, lock);
+            } else {
+                confirm_holder(&self.server.gateway, &client, node, conflict.session).await?;
             }
-            return Err(self.deny(conflict));
+            return Err(self.deny(conflict.lock));
         }
         if is_reclaim && is_live {
             guard.add_reclaimed(node.lin, owner, range)?;
@@ -95,13 +100,16 @@ impl Compound<'_> {
             FileKind::Symlink => return Err(Status::SYMLINK),
             _ => return Err(Status::WRONG_TYPE),
         }
-        let own = (self.client()?.session_id(), self.lock_owner(&owner));
-        let held = context.access.locks(node).await?.into_iter().map(|named| named.held);
-        let mut others = held.filter(|held| (Some(held.session), held.lock.owner) != own).map(|held| held.lock);
-        let conflict = others.find(|lock| {
-            lock.kind == LockKind::Range && lock.range.overlaps(range) && !lock.mode.is_compatible_with(mode)
+        let client = self.client()?;
+        let own = (client.session_id(), self.lock_owner(&owner));
+        let locks = context.access.locks(node).await?;
+        let conflict = locks.into_iter().map(|named| named.held).find(|&HeldLock { session, lock }| {
+            let overlaps = lock.kind == LockKind::Range && lock.range.overlaps(range);
+            (Some(session), lock.owner) != own && overlaps && !lock.mode.is_compatible_with(mode)
         });
-        conflict.map_or(Ok(()), |conflict| Err(self.deny(conflict)))
+        let Some(conflict) = conflict else { return Ok(()) };
+        confirm_holder(&self.server.gateway, &client, node, conflict.session).await?;
+        Err(self.deny(conflict.lock))
     }
 
     pub(super) async fn unlock(&mut self, id: StateId, range: LockRange) -> Result<()> {

@@ -153,7 +153,10 @@ impl Compound<'_> {
         channel.check_reply(RPC_HEADER_BYTES + self.output.len(), sequence.must_cache)?;
         let fingerprint = state.hash("request", &[&self.credentials.uid.to_be_bytes(), &self.request.fingerprint]);
         match session.begin(sequence, fingerprint)? {
-            Admission::New => self.slot = Some(Occupied { client, session, sequence }),
+            Admission::New => {
+                client.liveness.note_request();
+                self.slot = Some(Occupied { client, session, sequence });
+            }
             Admission::Replay(reply) => self.replay = Some(reply),
             Admission::Uncached => {}
         }
