@@ -36,6 +36,7 @@ use self::paths::Resolver;
 pub use self::paths::{Location, Names};
 use self::rescue::Entry;
 pub use self::rescue::check_rescue_directory;
+use crate::lease::Local;
 use crate::lease::tree::LeasedTree;
 use crate::log::queue::{Body, Link, Record};
 use crate::{Error, Result, Vfs};
@@ -192,6 +193,13 @@ impl Vfs {
     pub(crate) fn remember_names(&self, tree: &LeasedTree, records: &[Record], files: &[Lin]) {
         if let Some(stop) = self.fail_stop.get() {
             stop.names.lock().learn(tree, records, files);
+        }
+    }
+
+    /// Keeps the names of a directory's files that have logged changes. Its lease can be revoked until its release has been committed.
+    pub(crate) fn remember_changed_entries(&self, local: &Local, directory: Lin) {
+        if let Some(stop) = self.fail_stop.get().filter(|_| !local.log.is_clean()) {
+            stop.names.lock().learn_entries(&local.tree, directory, |lin| local.log.pending(lin).is_some());
         }
     }
 

@@ -48,9 +48,7 @@ pub struct Names {
 impl Names {
     /// Learns the latest names and owners of `others` and of what consecutive records affect, and the names of their ancestors.
     pub fn learn(&mut self, tree: &LeasedTree, records: &[Record], others: &[Lin]) {
-        if self.links.len().max(self.owners.len()) > REMEMBERED_MAX {
-            *self = Self::default();
-        }
+        self.limit_size();
         records.iter().for_each(|record| self.learn_record(record));
         let mut cached = HashMap::new();
         for parent in tree.by_last_use() {
@@ -78,7 +76,27 @@ impl Names {
             Change::Remove { .. } if self.links.contains_key(&lin) => return,
             _ => {}
         }
+        self.links.extend(record.replaced().zip(record.added_link()));
         self.links.extend(record.added_link().or(record.removed_link()).map(|link| (lin, link)));
+    }
+
+    /// Learns the names of the `wanted` entries of a directory whose lease is about to be forgotten.
+    pub fn learn_entries(&mut self, tree: &LeasedTree, parent: Lin, wanted: impl Fn(Lin) -> bool) {
+        self.limit_size();
+        for (name, entry) in tree.directory(parent).into_iter().flat_map(|known| known.entries_after(None)) {
+            if let Entry::Present { lin, .. } = *entry
+                && wanted(lin)
+            {
+                self.links.insert(lin, Link { parent, name: name.clone() });
+                self.owners.extend(tree.attributes(lin).map(|inode| (lin, inode.uid)));
+            }
+        }
+    }
+
+    fn limit_size(&mut self) {
+        if self.links.len().max(self.owners.len()) > REMEMBERED_MAX {
+            *self = Self::default();
+        }
     }
 
     /// Returns the owner of an inode, or else the `user` who has changed it, or else the user who mounts.

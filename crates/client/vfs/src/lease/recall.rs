@@ -135,6 +135,7 @@ impl Vfs {
                 local.refuse(directory, LeaseMode::Exclusive, now);
             }
             Some(directory) => {
+                self.remember_changed_entries(local, directory);
                 local.forget_lease(directory);
                 local.refuse(directory, LeaseMode::Shared, now);
             }

@@ -181,21 +181,33 @@ impl Network {
         Self { daemons, admin, proxy, socket, cases: Cell::new(0), evicts: false }
     }
 
-    /// Runs a case in a new directory, and returns the laptop.
-    async fn check(&self, case: Case) -> Host {
+    /// Returns a mount that works in a new directory.
+    async fn mount_laptop(&self) -> Host {
         let name = format!("case{}", self.cases.replace(self.cases.get() + 1));
         let client = Box::pin(self.daemons.connect(vec![Endpoint::Unix(self.socket.clone())])).await;
         let mut laptop = Host::mount(client, LeaseMode::Exclusive, Node::head(Lin::ROOT)).await;
         laptop.run(&format!("mkdir {name}")).await;
         laptop.directory = laptop.node(&name).await.unwrap();
-        laptop.vfs.stop_after_loss(name.clone(), self.daemons.home(0).join("rescue"));
-        laptop.run(&format!("{}; sync; {}", case.before, case.laptop)).await;
+        laptop.vfs.stop_after_loss(name, self.daemons.home(0).join("rescue"));
+        laptop
+    }
+
+    /// Runs the scripts of a [`Case`], and returns the laptop as it comes back.
+    async fn diverge(&self, before: &str, on_laptop: &str, on_desktop: &str) -> Host {
+        let laptop = Box::pin(self.mount_laptop()).await;
+        laptop.run(&format!("{before}; sync; {on_laptop}")).await;
         self.proxy.cut();
         Box::pin(self.revoke(&laptop)).await;
         let desktop = Host::mount(Box::pin(self.daemons.client(0)).await, LeaseMode::Shared, laptop.directory).await;
-        desktop.run(case.desktop).await;
+        desktop.run(on_desktop).await;
         self.proxy.release();
+        laptop
+    }
 
+    /// Runs a case in a new directory, and returns the laptop.
+    async fn check(&self, case: Case) -> Host {
+        let name = format!("case{}", self.cases.get());
+        let laptop = Box::pin(self.diverge(case.before, case.laptop, case.desktop)).await;
         let synced = Box::pin(laptop.execute("sync")).await;
         let tree = Box::pin(laptop.describe(laptop.directory)).await;
         let story = format!("`{}` against `{}`", case.laptop, case.desktop);
@@ -472,4 +484,65 @@ fn save_by_renaming_leaves_the_other_version_its_name() {
 fn save_in_place_of_a_replaced_file_keeps_both_versions() {
     let gone = Case { after: "notes=2 notes!*=1", ..save("write notes 1", "create new 2; mv new notes") };
     check_all([gone, save("write notes 1", "open notes; create new 2; mv new notes")]);
+}
+
+#[test]
+fn file_that_both_clients_have_replaced_keeps_its_earlier_writes() {
+    simulate(async || {
+        let network = Network::new().await;
+        for write in ["append", "write"] {
+            let on_laptop = format!("{write} notes 3; create new 1; mv new notes");
+            let laptop = network.diverge("create notes 0", &on_laptop, "create other 2; mv other notes").await;
+            laptop.refuses("sync").await;
+            let tree = Box::pin(laptop.describe(laptop.directory)).await;
+            // The order of the copies depends on the second in which each was made.
+            assert!(["notes=2 notes!*=3 notes!=1", "notes=2 notes!=1 notes!*=3"].contains(&tree.as_str()), "{tree}");
+            laptop.run("create later 1; sync").await;
+        }
+    });
+}
+
+#[test]
+fn no_two_ways_to_change_a_file_stop_the_mount() {
+    const LAPTOP: [&str; 6] = [
+        "append @ 1; create @new 1; mv @new @",
+        "write @ 1; mv @ @~; create @ 1; rm @~",
+        "append @ 1; rm @; create @ 1",
+        "chmod @; append @ 1; mv @old @",
+        "write @old 1; mv @old @; append @ 1",
+        "append @ 1; mv @ @old; create @new 1; mv @new @old",
+    ];
+    const DESKTOP: [&str; 4] = ["create @2 2; mv @2 @", "rm @; rm @old", "mv @old @", "write @ 2; mv @ @2"];
+    simulate(async || {
+        let network = Network::new().await;
+        let pairs: Vec<_> = LAPTOP.iter().flat_map(|laptop| DESKTOP.map(|desktop| [*laptop, desktop])).collect();
+        let script = |part: &dyn Fn([&'static str; 2]) -> &'static str| {
+            let each = pairs.iter().enumerate().map(|(number, pair)| part(*pair).replace('@', &format!("f{number}.")));
+            each.collect::<Vec<_>>().join("; ")
+        };
+        let before = script(&|_| "create @ 0; create @old 0");
+        let laptop = network.diverge(&before, &script(&|pair| pair[0]), &script(&|pair| pair[1])).await;
+        laptop.refuses("sync").await;
+        vfs::Program::Session(1).scope(laptop.run("create later 1; sync")).await;
+        assert!(!network.daemons.home(0).join("rescue").exists(), "every version has a conflict copy");
+    });
+}
+
+#[test]
+fn conflict_copy_has_its_name_if_the_lease_is_revoked_during_a_recall() {
+    simulate(async || {
+        let network = Network::new().await;
+        let laptop = network.mount_laptop().await;
+        laptop.run("create notes 0; sync").await;
+        let desktop = Host::mount(Box::pin(network.daemons.client(0)).await, LeaseMode::Shared, laptop.directory).await;
+        laptop.run("write notes 1").await;
+        // The answer to the laptop's last poll still arrives, with the recall.
+        network.proxy.cut();
+        desktop.run("create other 2; mv other notes").await;
+        network.proxy.release();
+        laptop.refuses("sync").await;
+        let tree = Box::pin(laptop.describe(laptop.directory)).await;
+        assert!(tree.starts_with("notes=2 notes!") && tree.ends_with("=1"), "{tree}");
+        laptop.run("create later 1; sync").await;
+    });
 }

@@ -383,7 +383,10 @@ impl Replay {
             self.hold_back(&record);
         }
         if is_refused || action == Action::Rescue {
-            self.plan.rescues_conflict = !is_refused && !self.plan.is_denied && error.kind() == ErrorKind::Denied;
+            // A file that is gone may have had a name that the mount no longer knows.
+            let is_nameless = error.kind() == ErrorKind::NotFound && self.plan.action(&record) == Action::Copy;
+            let is_forbidden = error.kind() == ErrorKind::Denied;
+            self.plan.rescues_conflict = !is_refused && !self.plan.is_denied && (is_forbidden || is_nameless);
             self.cause = Cause::from(error);
         }
         self.settle(action);

@@ -105,7 +105,8 @@ pub struct Plan {
     pub is_contested: bool,
     /// Whether permissions have refused a record as it was made.
     pub is_denied: bool,
-    /// Whether the latest rescue only stands in for a conflict copy that its user may not create. The mount then continues.
+    /// Whether the latest rescue only stands in for a conflict copy that has no name, or that its user may not create. The
+    /// mount then continues.
     pub rescues_conflict: bool,
     /// The users whose records are late without affecting those of others: after a block, or in a server.
     pub held_back: HashSet<Option<u32>>,
