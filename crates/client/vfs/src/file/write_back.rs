@@ -427,9 +427,8 @@ impl Vfs {
             return;
         }
         let cause = Cause { error, text: format!("cannot commit buffered writes: {error}") };
-        // A refusal concerns only this file, whose `close` and `fsync` report it. So does its removal by a lock's next holder.
-        let is_superseded = error.0 == Errno::STALE && self.check_tenure(state.tenure).is_err();
-        if !is_superseded && ![Errno::DQUOT, Errno::NOSPC, Errno::ACCESS, Errno::PERM].contains(&error.0) {
+        // A refusal concerns only this file, whose `close` and `fsync` report it. So does its removal, or its move out of the export.
+        if ![Errno::DQUOT, Errno::NOSPC, Errno::ACCESS, Errno::PERM, Errno::STALE].contains(&error.0) {
             self.stop(&cause);
         }
         self.rescue_writes(records, &cause);

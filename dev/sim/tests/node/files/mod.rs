@@ -8,6 +8,7 @@ mod headroom;
 mod kinds;
 mod leases;
 mod lost_locks;
+mod moves;
 mod overwriting;
 mod permissions;
 mod quotas;
