@@ -341,7 +341,7 @@ impl Vfs {
         state.in_flight.len() >= BATCHES_IN_FLIGHT_MAX || self.is_over(budget, state) || state.is_ahead_of_chunker()
     }
 
-    fn dirty_bytes_max(&self) -> usize {
+    pub(super) fn dirty_bytes_max(&self) -> usize {
         let memory = self.client.buffer_bytes();
         memory + memory / RESERVE_PARTS
     }

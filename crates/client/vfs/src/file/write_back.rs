@@ -35,8 +35,9 @@ const LOGGED_RANGES_MAX: usize = 64;
 /// A buffer is committed once its first write is this old.
 const BUFFER_AGE_MAX: Duration = Duration::from_millis(750);
 pub const WRITE_BACK_INTERVAL: Duration = Duration::from_millis(250);
-/// Old buffers are written back in groups of this many. Each needs its memory again while it is encoded and sent.
-const OLD_BUFFERS_AT_ONCE: usize = 32;
+/// Old buffers are written back in groups, because each needs its memory again while it is encoded and sent. The memory for
+/// uncommitted bytes holds this many groups, however many files share it.
+const OLD_BUFFER_GROUPS: usize = 8;
 /// The next group starts after this time regardless, so that a distant cluster or a stuck file delays it only briefly.
 const OLD_BUFFERS_PAUSE_MAX: Duration = Duration::from_millis(100);
 /// How long the rest of a partial append may take to arrive.
@@ -605,10 +606,16 @@ impl Vfs {
 
     pub(crate) async fn write_back_old_buffers(self: Arc<Self>) {
         let files: Vec<_> = self.open_files.lock().values().cloned().collect();
+        let group_bytes_max = self.dirty_bytes_max() / OLD_BUFFER_GROUPS;
         let mut started = Vec::new();
+        let mut group_bytes = 0;
         for file in &files {
-            started.extend(self.write_back_if_old(file).map(|number| file.wait_for_batch(number)));
-            if started.len() == OLD_BUFFERS_AT_ONCE {
+            let bytes = file.writes.lock().buffer.bytes();
+            let Some(number) = self.write_back_if_old(file) else { continue };
+            started.push(file.wait_for_batch(number));
+            group_bytes += bytes;
+            if group_bytes >= group_bytes_max {
+                group_bytes = 0;
                 let group = futures::future::join_all(mem::take(&mut started));
                 let _ = self.clock.timeout(OLD_BUFFERS_PAUSE_MAX, group).await;
             }

@@ -280,29 +280,45 @@ fn many_files_share_the_memory_for_uncommitted_bytes() {
     });
 }
 
+/// Writes 100 files of 64 KiB while the link stalls. Returns how many uploads have started 50 ms after the first.
+async fn first_group_of_old_buffers(memory: usize) -> u64 {
+    let length = 64 << 10;
+    let fixture = Box::pin(Fixture::with_memory(FrontEnd::NfsServer, length, memory)).await;
+    let mut files = Vec::new();
+    for number in 0..100 {
+        files.push(fixture.create(&number.to_string()).await);
+    }
+    futures::future::join_all(files.iter().map(|file| fixture.write(file, 0..length, length))).await;
+    fixture.proxy.stall();
+    let clock = Clock::real();
+    // Each upload of this length adds two seconds.
+    let uploads = || fixture.client.upload_grace().as_secs() / 2;
+    while uploads() == 0 {
+        clock.sleep(Duration::from_millis(10)).await;
+    }
+    clock.sleep(Duration::from_millis(50)).await;
+    let first_group = uploads();
+    clock.sleep(Duration::from_secs(2)).await;
+    assert!(uploads() >= 100, "only {} uploads have started during a stall", uploads());
+    fixture.proxy.release();
+    fixture.vfs.flush_all().await.unwrap();
+    fixture.assert_stored("99", length).await;
+    first_group
+}
+
 #[test]
-fn old_buffers_of_many_files_are_written_back_in_groups() {
+fn old_buffers_that_take_much_of_the_memory_are_written_back_in_groups() {
     simulate(async || {
-        let length = 64 << 10;
-        let fixture = Fixture::new(FrontEnd::NfsServer, length).await;
-        let mut files = Vec::new();
-        for number in 0..100 {
-            files.push(fixture.create(&number.to_string()).await);
-        }
-        futures::future::join_all(files.iter().map(|file| fixture.write(file, 0..length, length))).await;
-        fixture.proxy.stall();
-        let clock = Clock::real();
-        // Each upload of this length adds two seconds.
-        let uploads = || fixture.client.upload_grace().as_secs() / 2;
-        while uploads() == 0 {
-            clock.sleep(Duration::from_millis(10)).await;
-        }
-        assert!(uploads() <= 32, "{} uploads at once", uploads());
-        clock.sleep(Duration::from_secs(2)).await;
-        assert!(uploads() >= 100, "only {} uploads have started during a stall", uploads());
-        fixture.proxy.release();
-        fixture.vfs.flush_all().await.unwrap();
-        fixture.assert_stored("99", length).await;
+        let uploads = Box::pin(first_group_of_old_buffers(12 * MIB)).await;
+        assert!(uploads <= 32, "{uploads} uploads at once");
+    });
+}
+
+#[test]
+fn small_old_buffers_do_not_wait_for_each_other() {
+    simulate(async || {
+        let uploads = Box::pin(first_group_of_old_buffers(Options::BUFFER_BYTES)).await;
+        assert!(uploads > 64, "only {uploads} uploads at once");
     });
 }
 
