@@ -104,7 +104,8 @@ fn file_audit(lin: Lin) -> [Operation; 3] {
 fn leases() -> [Operation; 5] {
     let change = Change::AcquireLeases { directories: vec![DIRECTORY], mode: types::LeaseMode::Exclusive };
     let position = types::LogPosition::default();
-    let conflict = types::LeaseConflict { directories: vec![DIRECTORY], keep_shared: true, requester: None, moved: None };
+    let conflict =
+        types::LeaseConflict { directories: vec![DIRECTORY], keep_shared: true, requester: None, moved: None };
     [
         Operation::Change(Change::ReserveLins { count: 10 }),
         Operation::Change(change.clone()),

@@ -83,12 +83,17 @@ fn changes_outlast_an_outage_longer_than_the_timeout() {
     fixture.shell("test $(holdfast fs cat /d/renamed) = old");
 }
 
-#[test]
-fn sqlite_keeps_its_commits_when_it_restarts_before_its_dead_mount_is_evicted() {
-    let Some(mut fixture) = Fixture::new(1, &["a"]) else { return };
-    fixture.python(
+/// Commits 21 rows to `a/db` and locks `a/lock`. Then stops the mount, runs a line of Python, and mounts `b`.
+///
+/// In that line, `record` is the path of the stopped mount's local record.
+fn restart_sqlite_after(crash: &str) -> Option<Fixture> {
+    let mut fixture = Fixture::new(1, &["a"])?;
+    fixture.python(&format!(
         "
-        if (child := os.fork()) == 0:
+        process = '/proc/' + os.environ['PID_a']
+        [record] = [path for path in map(os.path.realpath, glob.glob(process + '/fd/*')) if 'holdfast-mounts' in path]
+        done, signal_done = os.pipe()
+        if os.fork() == 0:
             database = sqlite3.connect('a/db', isolation_level=None)
             database.executescript('pragma journal_mode = wal; pragma synchronous = full; create table t (n); insert into t values (0)')
             # Closing another connection stores the index in `db-shm`, which the later commits then make stale.
@@ -96,13 +101,27 @@ fn sqlite_keeps_its_commits_when_it_restarts_before_its_dead_mount_is_evicted() 
             fcntl.flock(os.open('a/lock', os.O_RDWR | os.O_CREAT), fcntl.LOCK_EX)
             for _ in range(20):
                 database.execute('insert into t values (1)')
-            signal_mount('a', signal.SIGSTOP)
-            signal_mount('a', signal.SIGKILL)
+            os.closerange(1, 3)
+            os.write(signal_done, b'x')
+            # The files stay open for as long as the mount exists.
+            eventually(lambda: not os.path.exists(process))
             os._exit(0)
-        assert os.waitpid(child, 0)[1] == 0
-        ",
-    );
+        os.close(signal_done)
+        assert os.read(done, 1)
+        def kill():
+            signal_mount('a', signal.SIGKILL)
+            with open(record) as file:
+                fcntl.flock(file, fcntl.LOCK_EX)
+        signal_mount('a', signal.SIGSTOP)
+        {crash}
+        "
+    ));
     fixture.mount("b", &[]);
+    Some(fixture)
+}
+
+/// Checks that the programs on `b` wait for the eviction of the old mount, which must not have happened yet.
+fn restarted_sqlite_waits_for_the_eviction(fixture: &Fixture) {
     fixture.python(
         "
         # This waits for the revocation of the dead mount's leases. Its locks remain.
@@ -117,6 +136,34 @@ fn sqlite_keeps_its_commits_when_it_restarts_before_its_dead_mount_is_evicted() 
             time.sleep(2)
             shell(f'holdfast fs open --close session-{session}')
         in_parallel(count_rows, lock, evict_early)
+        signal_mount('a', signal.SIGKILL)
         ",
     );
+}
+
+#[test]
+fn sqlite_keeps_its_commits_and_waits_for_nothing_when_it_restarts_on_the_same_host() {
+    let Some(fixture) = restart_sqlite_after("kill()") else { return };
+    fixture.python(
+        "
+        assert shell('holdfast --json fs locks /lock') == b'', 'the new mount has closed the old session'
+        assert sqlite3.connect('b/db').execute('select count(*) from t').fetchone() == (21,)
+        assert metric('namespace_lease_revocations_total') == 0
+        ",
+    );
+}
+
+#[test]
+fn sqlite_keeps_its_commits_when_it_restarts_on_another_host() {
+    // A host sees another's record only if they share the directory, and then with a different boot ID.
+    let crash =
+        "kill(); os.rename(record, os.path.dirname(record) + '/other.' + record.rsplit('/')[-1].split('.', 1)[1])";
+    let Some(fixture) = restart_sqlite_after(crash) else { return };
+    restarted_sqlite_waits_for_the_eviction(&fixture);
+}
+
+#[test]
+fn sqlite_keeps_its_commits_when_it_restarts_while_the_old_connections_hang() {
+    let Some(fixture) = restart_sqlite_after("pass") else { return };
+    restarted_sqlite_waits_for_the_eviction(&fixture);
 }

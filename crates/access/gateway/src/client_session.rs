@@ -11,7 +11,10 @@ use namespace::SessionState;
 use runtime::Clock;
 use rustix::io::Errno;
 use tokio::sync::watch;
-use types::{Author, Change, HeldLock, Lin, Lock, Operation, OperationError, Outcome, Principal, Recall, Request, RequestKey, Revision, SessionId};
+use types::{
+    Author, Change, HeldLock, Lin, Lock, Operation, OperationError, Outcome, Principal, Recall, Request, RequestKey,
+    Revision, SessionId,
+};
 use vfs::{Error, Node, Result};
 
 use crate::{Access, Gateway, errno, retry};

@@ -58,6 +58,8 @@ pub struct FileContext {
     pub sessions: SessionCharges,
     /// How long a session lasts without being renewed.
     pub session_lease: Duration,
+    /// The cluster's ID.
+    pub cluster: types::ClusterId,
     /// The seed of the cluster's FastCDC gear table. All clients use it, so that equal data gives equal blocks.
     pub gear_seed: u64,
     /// The number of nodes that must join before the cluster accepts data.

@@ -97,7 +97,14 @@ impl Namespace for NamespaceService {
         let lease = context.session_lease.try_into().ok();
         let ended = context.state.read(|view| view.record::<EndedTest>(ClusterRole::NAME)).await?;
         let discarded_before = ended.map_or(0, |ended| ended.modified.0);
-        Ok(Response::new(v1::OpenSessionResponse { session, gear_seed: context.gear_seed, lease, discarded_before }))
+        let cluster = context.cluster.to_string();
+        Ok(Response::new(v1::OpenSessionResponse {
+            session,
+            gear_seed: context.gear_seed,
+            lease,
+            discarded_before,
+            cluster,
+        }))
     }
 
     async fn close_session(&self, request: Request<v1::CloseSessionRequest>) -> RpcResult<v1::CloseSessionResponse> {

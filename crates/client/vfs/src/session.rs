@@ -133,6 +133,19 @@ impl Vfs {
         self.sessions.id()
     }
 
+    /// Returns the ID of the cluster, if that has told it.
+    pub fn cluster_id(&self) -> Option<types::ClusterId> {
+        self.sessions.current().cluster()
+    }
+
+    /// Closes the session of a client that is known to be dead, which releases its leases and locks.
+    ///
+    /// # Errors
+    /// The session is another user's, or the cluster is unreachable.
+    pub async fn close_other_session(&self, session: SessionId) -> Result<(), ClientError> {
+        self.client.close_session(session).await
+    }
+
     /// Makes changes and write-back fail with `ENOTCONN` once the current session has ended or been fenced. By default they
     /// continue in a new session, which would defeat a fence.
     pub fn forbid_new_sessions(&self) {

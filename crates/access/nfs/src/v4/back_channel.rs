@@ -74,7 +74,14 @@ struct State {
 
 impl BackChannel {
     pub fn new(gateway: Arc<Gateway>, session: SessionKey, minor_version: u32, callback: Callback) -> Arc<Self> {
-        Arc::new(Self { gateway, session, minor_version, callback, sequence: tokio::sync::Mutex::default(), state: Mutex::default() })
+        Arc::new(Self {
+            gateway,
+            session,
+            minor_version,
+            callback,
+            sequence: tokio::sync::Mutex::default(),
+            state: Mutex::default(),
+        })
     }
 
     pub fn bind(&self, connection: Weak<Connection>) {

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use runtime::{Clock, OnError, Shutdown};
 use tokio::sync::{Notify, Semaphore};
 use tracing::{debug, warn};
-use types::{Attributes, Change, ErrorKind, Outcome, RequestKey, SessionId};
+use types::{Attributes, Change, ClusterId, ErrorKind, Outcome, RequestKey, SessionId};
 use wire::{ErrorCode, Failure, v1};
 
 use crate::error::{check_count, checked};
@@ -50,6 +50,7 @@ pub struct Session {
 struct Shared {
     client: Client,
     id: SessionId,
+    cluster: Option<ClusterId>,
     gear_seed: u64,
     discarded_before: SessionId,
     numbers: Mutex<Sequences>,
@@ -149,6 +150,7 @@ impl Client {
         let shared = Arc::new(Shared {
             client: self.clone(),
             id: SessionId(opened.session),
+            cluster: opened.cluster.parse().ok(),
             gear_seed: opened.gear_seed,
             discarded_before: SessionId(opened.discarded_before),
             numbers: Mutex::new(Sequences { next: 1, in_flight: BTreeSet::new() }),
@@ -161,6 +163,15 @@ impl Client {
         let keep_alive = keep_alive(Arc::downgrade(&shared), shared.ended.clone());
         self.shared.tasks.spawn("session", OnError::Log, keep_alive);
         Ok(Session { shared })
+    }
+
+    /// Closes a session, which releases its leases, locks and handles. One that has ended counts as closed.
+    ///
+    /// # Errors
+    /// `Denied` if the session is another user's, unless the client is an admin.
+    pub async fn close_session(&self, session: SessionId) -> Result<()> {
+        let request = v1::CloseSessionRequest { session: session.0 };
+        call!(self, "close the session", namespace.close_session(request)).await.map(drop)
     }
 
     /// Applies one change in a session whose sequence numbers the caller allocates. Only an admin may use another's session.
@@ -189,6 +200,11 @@ impl Session {
     /// Returns the session ID.
     pub fn id(&self) -> SessionId {
         self.shared.id
+    }
+
+    /// Returns the ID of the session's cluster, if the node has told it.
+    pub fn cluster(&self) -> Option<ClusterId> {
+        self.shared.cluster
     }
 
     /// Returns the client that opened the session.
@@ -295,8 +311,7 @@ impl Session {
     /// Closes the session.
     pub async fn close(self) -> Result<()> {
         self.shared.ended.cancel();
-        let request = v1::CloseSessionRequest { session: self.id().0 };
-        call!(self.client(), "close the session", namespace.close_session(request)).await.map(drop)
+        self.client().close_session(self.id()).await
     }
 }
 

@@ -136,6 +136,7 @@ fn file_context(daemon: &Arc<Daemon>, started: &Started) -> (Arc<FileContext>, A
         auditor: Arc::clone(&daemon.observations) as _,
         sessions: SessionCharges::default(),
         session_lease: Duration::from_secs(daemon.config.sessions.lease_seconds.into()),
+        cluster: identity.cluster,
         gear_seed: keys.gear_seed,
         bootstrap_expect: identity.bootstrap_expect,
         is_formed: tokio::sync::OnceCell::new(),

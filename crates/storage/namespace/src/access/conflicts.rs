@@ -63,7 +63,8 @@ pub fn check_targets<'a>(
     }
     directories.sort_unstable();
     directories.dedup();
-    Err(OperationError::Leased(LeaseConflict { directories, keep_shared, requester: accessor.session, moved: None }).into())
+    Err(OperationError::Leased(LeaseConflict { directories, keep_shared, requester: accessor.session, moved: None })
+        .into())
 }
 
 /// Returns the directories whose leases cover an inode.

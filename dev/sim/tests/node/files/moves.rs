@@ -36,8 +36,12 @@ fn move_out_of_the_export_affects_no_other_directory() {
         let create = Create::new(Lin::ROOT, name("export"), NewInode::new(FileKind::Directory, 0o777));
         let root = Box::pin(session.execute_on_inode("mkdir", Change::Create(create))).await.unwrap().lin;
         let export = "export".to_owned();
-        let request =
-            v1::CreateExportRequest { name: export.clone(), root: root.0, path: "/export".into(), ..Default::default() };
+        let request = v1::CreateExportRequest {
+            name: export.clone(),
+            root: root.0,
+            path: "/export".into(),
+            ..Default::default()
+        };
         Box::pin(admin.create_export(request)).await.unwrap();
 
         let user = Requester { export, credentials: Credentials::new(1000, 1000), relay: None, caller: None };
@@ -48,7 +52,8 @@ fn move_out_of_the_export_affects_no_other_directory() {
         vfs.stop_after_loss("test".to_owned(), daemons.home(0).join("rescue"));
 
         let work = async {
-            let mkdir = async |parent, text| vfs.create(parent, name(text), new(FileKind::Directory)).await.unwrap().node;
+            let mkdir =
+                async |parent, text| vfs.create(parent, name(text), new(FileKind::Directory)).await.unwrap().node;
             let moved = Box::pin(mkdir(Node::head(root), "a")).await;
             let below = Box::pin(mkdir(moved, "below")).await;
             let stays = Box::pin(mkdir(Node::head(root), "b")).await;
@@ -93,7 +98,10 @@ fn move_out_of_the_export_affects_no_other_directory() {
         for (directory, closed) in user.scope(Box::pin(work)).await {
             let entries = Box::pin(admin.read_directory(directory.lin, None, None)).await.unwrap().0;
             let names: Vec<_> = entries.iter().map(|entry| String::from_utf8_lossy(entry.name.as_bytes())).collect();
-            assert!(closed > 0 && (0..closed).all(|number| names.contains(&number.to_string().into())), "{closed}: {names:?}");
+            assert!(
+                closed > 0 && (0..closed).all(|number| names.contains(&number.to_string().into())),
+                "{closed}: {names:?}"
+            );
             assert!(names.iter().all(|name| !name.contains("conflict")), "{names:?}");
         }
     });

@@ -2,6 +2,7 @@
 
 pub mod fs;
 pub mod mount;
+mod mount_record;
 pub mod placement;
 pub mod quota;
 mod unmount;

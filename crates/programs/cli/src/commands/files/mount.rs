@@ -7,11 +7,13 @@ use std::time::Duration;
 use clap::Args;
 use client::{Client, Options};
 use fuse::{Mount, MountOptions};
+use futures::future::OptionFuture;
 use runtime::{Clock, Files, OnError};
 use serde_json::json;
 use types::LeaseMode;
 use vfs::{FrontEnd, Vfs};
 
+use super::mount_record::MountRecord;
 use super::unmount::Unmount;
 use crate::certificate::CertificateKeeper;
 use crate::config::{ClusterOptions, user_directory};
@@ -77,6 +79,14 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
         connected = Box::pin(connect(invocation, timeout, strongest_lease)) => connected?,
         _ = signals.recv() => return Ok(()),
     };
+    let mut record = MountRecord::create(&vfs).unwrap_or_else(|error| {
+        invocation.output.warn(format_args!("if this mount dies, its locks will remain for up to a minute: {error}"));
+        None
+    });
+    tokio::select! {
+        _ = OptionFuture::from(record.as_ref().map(|record| Box::pin(record.close_dead_sessions(&vfs)))) => {}
+        _ = signals.recv() => return Ok(()),
+    }
     let mount_point = std::path::absolute(&path).unwrap_or_else(|_| path.clone());
     vfs.stop_after_loss(format!("{} on {}", mount_point.display(), this_process()), rescue_dir.clone());
     let read_only = read_only || is_export_read_only;
@@ -92,11 +102,17 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let source = invocation.cluster.context.clone().unwrap_or_else(|| "holdfast".to_owned());
     let options = MountOptions { source, read_only, allow_other, suid, dev };
     let served = match Mount::new(Arc::clone(&vfs), &path, &options, &invocation.tasks) {
-        Ok(mount) => serve(mount, &path, Some(&rescue_dir), &mut signals, &mut invocation.output).await,
+        Ok(mount) => tokio::select! {
+            served = serve(mount, &path, Some(&rescue_dir), &mut signals, &mut invocation.output) => served,
+            Some(()) = OptionFuture::from(record.as_mut().map(|record| record.follow(&vfs))) => Ok(()),
+        },
         Err(error) => Err(error.into()),
     };
     let unmount = Unmount { vfs: &vfs, path: &path, timeout, format: invocation.output.format() };
     let flushed = Box::pin(unmount.finish(&mut signals)).await;
+    if let Some(record) = record.filter(|_| flushed.is_ok()) {
+        record.remove();
+    }
     served.and(flushed)
 }
 

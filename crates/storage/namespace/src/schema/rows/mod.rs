@@ -12,8 +12,8 @@ pub use file_audit::{
     EventBlockRow, FileAuditRow, GapEnd, HandleRow, PackedEvent, PackedPlace, ShareRow, StreamCounts, SummaryRow,
 };
 pub use lease::{
-    AllowanceRow, CooldownRow, Departure, HeldLeases, LeaseCounts, LeaseRow, QuotaShare, RecallRow, RemovedNames, ReplayRow,
-    SessionLeases,
+    AllowanceRow, CooldownRow, Departure, HeldLeases, LeaseCounts, LeaseRow, QuotaShare, RecallRow, RemovedNames,
+    ReplayRow, SessionLeases,
 };
 pub use quota::{AccountUsage, Charge, GidTracking, QuotaCounts, QuotaRow, RecountRow, inodes_max, xattr_length};
 

@@ -280,7 +280,12 @@ impl Model {
         if leased.is_empty() {
             return Ok(());
         }
-        Err(OperationError::Leased(LeaseConflict { directories: leased.into_iter().collect(), keep_shared, requester, moved: None }))
+        Err(OperationError::Leased(LeaseConflict {
+            directories: leased.into_iter().collect(),
+            keep_shared,
+            requester,
+            moved: None,
+        }))
     }
 
     /// Compares the leases, the recalls, the log positions, and which inodes can be read without a recall.

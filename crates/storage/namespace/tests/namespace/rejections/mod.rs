@@ -116,7 +116,8 @@ fn later_rejections() -> [Stored; 32] {
 }
 
 fn lease_rejections() -> [Stored; 7] {
-    let conflict = types::LeaseConflict { directories: vec![LIN], keep_shared: true, requester: Some(SESSION), moved: None };
+    let conflict =
+        types::LeaseConflict { directories: vec![LIN], keep_shared: true, requester: Some(SESSION), moved: None };
     [
         (OperationError::Leased(conflict), &[56, 7, 1, 2, 1, 1, 3]),
         (OperationError::Deferred, &[57]),

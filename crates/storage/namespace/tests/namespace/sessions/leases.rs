@@ -100,7 +100,8 @@ fn cooldown_of_exclusive_leases_is_shortened_once_a_minute() {
     let run = |fixture: &mut Fixture, operation| fixture.run(Operation::Lease(operation)).unwrap();
     // Each entry advances the fixture's clock by a second.
     let recall_and_shorten = |fixture: &mut Fixture| {
-        let conflict = types::LeaseConflict { directories: vec![parent], keep_shared: false, requester: None, moved: None };
+        let conflict =
+            types::LeaseConflict { directories: vec![parent], keep_shared: false, requester: None, moved: None };
         run(fixture, LeaseOperation::Recall(conflict));
         let recalls = vec![types::Recall { directory: Some(parent), keep_shared: false }];
         logged(fixture, session, None, Change::ReleaseLeases { recalls }).unwrap();
