@@ -159,8 +159,9 @@ impl Office {
 
         let observer = Runtime::new()?;
         let endpoints = vec![Endpoint::Unix(cluster.path("n1/admin.sock"))];
-        let client = observer
-            .block_on(async { Box::pin(Client::connect(client::Options::new(endpoints, Tasks::new("observer")))).await })?;
+        let client = observer.block_on(async {
+            Box::pin(Client::connect(client::Options::new(endpoints, Tasks::new("observer")))).await
+        })?;
         Ok(Self {
             world: world.clone(),
             life,

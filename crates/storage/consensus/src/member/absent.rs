@@ -31,10 +31,7 @@ impl AbsentMembers {
         if !retention.keeps_for_absent {
             return None;
         }
-        let purged = status.purged.unwrap_or(0);
-        self.ask_members(status, purged).await;
-        // One that is behind the start of the log needs a snapshot anyway.
-        let slowest = self.positions.values().copied().chain(catching_up).filter(|position| *position >= purged).min();
+        let slowest = self.slowest(status, catching_up).await;
         let bytes = log.bytes();
         let fits = self.bytes_max(bytes).await.is_ok_and(|bytes_max| bytes <= bytes_max);
         // The end of its log may be unsynced, or differ from the leader's.
@@ -42,6 +39,14 @@ impl AbsentMembers {
         // Appends wait while segments are deleted, so a long log is purged in several steps.
         let step = bytes.checked_sub(retention.log_bytes).and_then(|rest| log.index_with_bytes_behind(rest));
         needed.into_iter().chain(step).min()
+    }
+
+    /// Returns the lowest position from which a member can still follow the log. One that is behind the start of the log needs a
+    /// snapshot anyway.
+    pub async fn slowest(&mut self, status: &Status, catching_up: Option<u64>) -> Option<u64> {
+        let purged = status.purged.unwrap_or(0);
+        self.ask_members(status, purged).await;
+        self.positions.values().copied().chain(catching_up).filter(|position| *position >= purged).min()
     }
 
     async fn ask_members(&mut self, status: &Status, purged: u64) {

@@ -7,6 +7,9 @@
 //!
 //! The purge stays far behind the applied index (see [`crate::Retention`]) and spares entries that lagging members need
 //! (see [`LaggingMembers`](crate::snapshot::LaggingMembers) and [`AbsentMembers`]).
+//!
+//! While the disk is down to its reserve, changes are refused, and none arrive that would make the log or RocksDB give up space.
+//! A pass then purges all that no member needs, drops the snapshot, and compacts the rows that have been deleted.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,6 +29,10 @@ use crate::state::StateError;
 
 /// How long to wait for a snapshot before postponing the purge.
 const SNAPSHOT_DEADLINE: Duration = Duration::from_secs(120);
+/// A flush leaves at least the reserve divided by this. RocksDB refuses all writes after one that ran out of space.
+const FLUSH_MARGIN_DIVISOR: u64 = 8;
+/// A member that is short of space keeps the reserve divided by this for those that lag, which may have no room for a snapshot.
+const LAGGING_SHARE_DIVISOR: u64 = 4;
 
 /// Flushes the state store and returns the highest purgeable index, like [`crate::state::StateStore::flush`]. Blocks.
 pub(crate) type Flush = Arc<dyn Fn() -> Result<Option<u64>, StateError> + Send + Sync>;
@@ -59,13 +66,18 @@ impl LogPurger {
 
     async fn run_once(&mut self) -> Result<(), StateError> {
         let caches = [self.cache.clone(), self.member.verified.clone()];
-        let receiver = Arc::clone(&self.member.receiver);
-        blocking(move || {
-            caches.iter().for_each(SnapshotCache::drop_idle);
-            receiver.drop_idle();
+        let member = Arc::clone(&self.member);
+        let can_reclaim = blocking(move || {
+            let can_reclaim = member.can_reclaim().unwrap_or(false);
+            caches.iter().for_each(if can_reclaim { SnapshotCache::drop_unused } else { SnapshotCache::drop_idle });
+            member.receiver.drop_idle();
+            can_reclaim
         })
         .await;
-        self.abandon_slow_members();
+        self.abandon_slow_members(can_reclaim);
+        if can_reclaim {
+            return self.reclaim().await;
+        }
         let Some(wanted) = self.wanted_bound() else { return Ok(()) };
         let status = self.member.status();
         let limit = self.absent.purge_limit(&status, self.member.lagging.slowest(), &self.log).await;
@@ -84,18 +96,49 @@ impl LogPurger {
         if self.wanted_bound().is_none_or(|wanted| wanted < bound) {
             return Ok(());
         }
+        self.request_purge(bound).await;
+        Ok(())
+    }
+
+    /// Frees what the log and the state store can do without.
+    async fn reclaim(&mut self) -> Result<(), StateError> {
+        let status = self.member.status();
+        let applied = self.member.raft.metrics().borrow_watched().last_applied.as_ref().map_or(0, |last| last.index);
+        if applied <= status.purged.unwrap_or(0) {
+            return Ok(());
+        }
+        let flush = Arc::clone(&self.flush);
+        let Some(flushed) = blocking(move || flush()).await? else { return Ok(()) };
+        let slowest = self.absent.slowest(&status, self.member.lagging.slowest()).await;
+        let too_old = self.log.index_with_bytes_behind(self.member.options.reserve_bytes / LAGGING_SHARE_DIVISOR);
+        let bound = applied.min(flushed).min(slowest.map_or(u64::MAX, |slowest| slowest.max(too_old.unwrap_or(0))));
+        if bound > status.purged.unwrap_or(0) && self.ensure_snapshot(bound).await {
+            self.request_purge(bound).await;
+        }
+        let (cache, store) = (self.cache.clone(), self.member.store.current());
+        let compacted = blocking(move || {
+            // Its links would keep the old tables.
+            cache.drop_unused();
+            store.compact_deleted()
+        });
+        if let Err(error) = compacted.await {
+            warn!(%error, "cannot compact the state store");
+        }
+        Ok(())
+    }
+
+    async fn request_purge(&mut self, bound: u64) {
         info!(bound, bytes = self.log.bytes(), "purging the log");
         // The core monitor reports a stopped core.
         let _ = self.member.raft.trigger().purge_log(bound).await;
         self.requested = Some(bound);
-        Ok(())
     }
 
-    /// Abandons replication to members that block a requested purge while the log exceeds its size limit.
-    fn abandon_slow_members(&self) {
+    /// Abandons replication to members that block a requested purge while the log exceeds its size limit, or space is short.
+    fn abandon_slow_members(&self, is_short_of_space: bool) {
         let bytes = self.log.bytes();
         let purged = self.log.purged().map(|purged| purged.index);
-        let is_too_long = bytes > self.member.options.retention.log_bytes;
+        let is_too_long = is_short_of_space || bytes > self.member.options.retention.log_bytes;
         if let Some(requested) = self.requested.filter(|requested| is_too_long && purged < Some(*requested)) {
             warn!(entry = requested, bytes, "member is too slow to follow the log and will be sent a snapshot");
             self.member.lagging.abandon(requested);
@@ -131,6 +174,19 @@ impl LogPurger {
         let mut updates = raft.metrics();
         let built = async { while !is_built() && updates.changed().await.is_ok() {} };
         clock.timeout(SNAPSHOT_DEADLINE, built).await.is_ok() && is_built()
+    }
+}
+
+impl LocalMember {
+    /// Returns whether the disk is down to the reserve, but has room for a flush. A damaged store is never compacted, and its
+    /// repair needs the log. Blocks.
+    fn can_reclaim(&self) -> Result<bool, StateError> {
+        let reserve = self.options.reserve_bytes;
+        let free = self.files.free_space(&self.options.dir)?.free;
+        if free >= reserve || self.store.damage().is_some() {
+            return Ok(false);
+        }
+        Ok(free >= self.store.current().unflushed_bytes()? + reserve / FLUSH_MARGIN_DIVISOR)
     }
 }
 

@@ -52,6 +52,12 @@ impl SnapshotCache {
         drop(old);
     }
 
+    /// Drops the snapshot unless a transfer has used it since this or [`Self::drop_idle`] was last called. Blocks.
+    pub fn drop_unused(&self) {
+        let old = self.cached.lock().take_if(|cached| !cached.checkpoint.take_used());
+        drop(old);
+    }
+
     /// Drops the snapshot if no transfer has used it for [`IDLE`]. Blocks.
     pub fn drop_idle(&self) {
         let now = self.clock.now();

@@ -264,6 +264,17 @@ impl Store {
         Ok(index)
     }
 
+    /// Returns an upper bound of the bytes that [`Self::flush`] would write.
+    pub fn unflushed_bytes(&self) -> Result<u64> {
+        self.database.unflushed_bytes()
+    }
+
+    /// Rewrites the families with many deleted rows, as of the last flush, and so frees their space. Blocks, for minutes in a
+    /// large store. The store must not be damaged.
+    pub fn compact_deleted(&self) -> Result<()> {
+        self.database.compact_deleted()
+    }
+
     /// Creates a durable checkpoint between two batches and returns its apply position. Files are hard-linked where
     /// possible, and [`Store::open`] can open the result.
     ///

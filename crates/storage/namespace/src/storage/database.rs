@@ -40,6 +40,12 @@ const LOG_FILES_MAX: usize = 4;
 /// The size at which RocksDB rewrites the MANIFEST, unless it is less than six times its live contents. The default of 1 GiB
 /// would be replayed at each start, and copied into each checkpoint.
 const MANIFEST_BYTES: usize = 1 << 20;
+/// A family is compacted for its space if at least one of this many entries in its tables is a tombstone.
+const ENTRIES_PER_TOMBSTONE: u64 = 50;
+/// Limits the input of each step of such a compaction, which is deleted only once the output has been written.
+const SHORT_COMPACTION_BYTES: usize = 64 << 20;
+/// RocksDB's default, which is 25 tables.
+const USUAL_COMPACTION_BYTES: usize = 1600 << 20;
 
 pub type Pair = (Vec<u8>, Vec<u8>);
 type BorrowedPair<'a> = (&'a [u8], &'a [u8]);
@@ -225,6 +231,38 @@ impl Database {
         let families: Vec<&ColumnFamily> = Family::ALL.into_iter().map(|family| self.family(family)).collect();
         let families: Vec<_> = families.iter().collect();
         self.db.flush_cfs_opt(&families, &options).map_err(|cause| self.error("flushing", cause))
+    }
+
+    /// Returns the size of the memtables, which is more than a flush writes.
+    pub fn unflushed_bytes(&self) -> Result<u64> {
+        let bytes = |family| self.db.property_int_value_cf(self.family(family), "rocksdb.cur-size-all-mem-tables");
+        let sum: Result<u64, _> = Family::ALL.into_iter().map(|family| bytes(family).map(Option::unwrap_or_default)).sum();
+        sum.map_err(|cause| self.error("measuring the memtables", cause))
+    }
+
+    /// Frees the space of the rows whose deletion has been flushed. RocksDB alone compacts only when new rows arrive.
+    pub fn compact_deleted(&self) -> Result<()> {
+        let tables = self.db.live_files().map_err(|cause| self.error("listing the tables", cause))?;
+        for family in Family::ALL {
+            let own = || tables.iter().filter(|table| table.column_family_name == family.name());
+            let entries: u64 = own().map(|table| table.num_entries).sum();
+            let tombstones: u64 = own().map(|table| table.num_deletions).sum();
+            if tombstones == 0 || tombstones * ENTRIES_PER_TOMBSTONE < entries {
+                continue;
+            }
+            // Each change of an option rewrites a file of some hundred KiB.
+            let is_large = own().map(|table| table.size).sum::<usize>() > SHORT_COMPACTION_BYTES;
+            let limit = |bytes| if is_large { self.limit_compactions(family, bytes) } else { Ok(()) };
+            limit(SHORT_COMPACTION_BYTES)?;
+            self.db.compact_range_cf(self.family(family), None::<&[u8]>, None::<&[u8]>);
+            limit(USUAL_COMPACTION_BYTES)?;
+        }
+        Ok(())
+    }
+
+    fn limit_compactions(&self, family: Family, bytes: usize) -> Result<()> {
+        let limited = self.db.set_options_cf(self.family(family), &[("max_compaction_bytes", &bytes.to_string())]);
+        limited.map_err(|cause| self.error("limiting compactions", cause))
     }
 
     /// Creates a hard-linked checkpoint in a directory that must not exist.
@@ -566,6 +604,20 @@ mod tests {
         database.db.wait_for_compact(&rocksdb::WaitForCompactOptions::default()).unwrap();
         let tables = database.db.property_int_value_cf(family, "rocksdb.num-files-at-level0").unwrap();
         assert_eq!(tables, Some(u64::from(FLUSHES)));
+    }
+
+    #[test]
+    fn deleted_rows_are_compacted_away_in_short_steps() {
+        let dir = tempfile::tempdir().unwrap();
+        let database = Database::open(dir.path()).unwrap();
+        (0..3).for_each(|key| database.put(Family::Extent, &[key], &[1]).unwrap());
+        database.flush().unwrap();
+        (0..2).for_each(|key| database.delete(Family::Extent, &[key]).unwrap());
+        database.flush().unwrap();
+        database.limit_compactions(Family::Extent, SHORT_COMPACTION_BYTES).unwrap();
+        database.compact_deleted().unwrap();
+        let tables = database.db.live_files().unwrap();
+        assert_eq!(Vec::from_iter(tables.iter().map(|table| table.num_entries)), [1]);
     }
 
     #[test]

@@ -7,6 +7,7 @@ mod block_digests;
 mod clocks;
 mod clones;
 pub mod damaged_metadata;
+mod data_directory;
 mod disk_commands;
 mod diverged;
 mod erasure;
