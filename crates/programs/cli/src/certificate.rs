@@ -1,8 +1,9 @@
 //! Keeps the certificate of a context and of its connections up to date.
 //!
-//! Every command follows the rotations of the CA (docs/protocols/storage-cluster.md#ca-rotation). A mount also renews its
-//! certificate before it expires, and takes a new one from its context. The cluster decides whether a user may renew, and for how
-//! long, so renewal never outlasts a revocation, a block or the end of the account.
+//! Every command follows the rotations of the CA (docs/protocols/storage-cluster.md#ca-rotation), and renews a certificate
+//! that is past half of its life. A mount keeps doing both, and takes a new certificate from its context.
+//! The cluster decides whether a user may renew, and for how long, so renewal never outlasts a revocation, a block or the end of
+//! the account.
 //!
 //! Renewal keeps the key, and so replaces a single file atomically. The earlier certificate stays valid, so processes that share
 //! a context need no lock: each may renew, and all converge on the certificate that was issued last.
@@ -77,6 +78,19 @@ impl CertificateKeeper {
         }
         self.options.save_authority(&self.context, &announced.authority_pem)?;
         if !auth::is_under_current_root(&presented.chain_pem, &announced.authority_pem)
+            && let Some(renewed) = self.renew(presented).await?
+        {
+            self.save(&renewed)?;
+        }
+        Ok(())
+    }
+
+    /// Renews and saves the certificate if that is due. A command has no use for one that it cannot save.
+    pub async fn renew_if_due(&self, announced: &v1::ListAddressesResponse) -> Result<()> {
+        let presented = self.presented()?;
+        if self.is_own_cluster(announced)
+            && is_due(presented.validity, true, now())
+            && self.can_save(&presented)
             && let Some(renewed) = self.renew(presented).await?
         {
             self.save(&renewed)?;

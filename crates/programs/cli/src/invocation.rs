@@ -101,8 +101,8 @@ impl Invocation {
         Ok(())
     }
 
-    /// Stores the nodes' addresses in the context, so that later commands outlive the nodes that it lists now, and
-    /// follows a rotation of the CA. Best effort, since the configuration may be read-only.
+    /// Stores the nodes' addresses in the context, so that later commands outlive the nodes that it lists now, follows
+    /// a rotation of the CA, and renews the certificate. Best effort, since the configuration may be read-only.
     pub async fn update_context(&self, client: &Client) {
         if self.cluster.socket.is_none()
             && let Ok(Some(context)) = self.cluster.selected()
@@ -111,6 +111,7 @@ impl Invocation {
             let _ = self.cluster.follow_nodes(&nodes.addresses);
             if let Some(keeper) = CertificateKeeper::new(client, &self.cluster, context) {
                 let _ = tokio::time::timeout(RENEWAL_TIMEOUT, Box::pin(keeper.follow_rotation(&nodes))).await;
+                let _ = tokio::time::timeout(RENEWAL_TIMEOUT, Box::pin(keeper.renew_if_due(&nodes))).await;
             }
         }
     }

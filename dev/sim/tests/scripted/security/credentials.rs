@@ -241,6 +241,22 @@ fn account_ends_although_its_user_keeps_renewing() {
     });
 }
 
+#[test]
+fn commands_renew_the_certificate_of_a_context_that_is_never_mounted() {
+    simulate(|| {
+        let cluster = Cluster::formed(1).unwrap();
+        cluster.cli(1).ok("user create script --role viewer --certificate-lifetime 20s --output DIR/script");
+        let chain = || credentials_of(&cluster, "script").chain_pem;
+        let run_after = |seconds| {
+            sim::cluster::sleep(Duration::from_secs(seconds));
+            let before = chain();
+            cluster.cli_without_cluster().ok(&as_user("script", "cluster status"));
+            chain() != before
+        };
+        assert_eq!([2, 11, 2, 11].map(run_after), [false, true, false, true], "whether each command has renewed");
+    });
+}
+
 /// After a takeover, the job's node can receive the key of the earlier attempt while it holds the only copy of its own.
 #[test]
 fn rotation_starts_over_when_its_new_key_is_overwritten() {
