@@ -75,15 +75,18 @@ impl Tls {
     }
 
     /// Reads the files again, and returns whether the chain has changed. Later handshakes use the new one, and open
-    /// connections are not affected. Blocks the calling thread.
+    /// connections are not affected. `is_valid` says whether a DER certificate is valid now. Blocks the calling thread.
     ///
     /// # Errors
-    /// As for [`Self::load`]. The previous certificate then stays in use.
-    pub fn reload(&self, files: &Files) -> Result<bool, TlsError> {
+    /// As for [`Self::load`], or the new certificate is not valid although the previous one is. That then stays in use.
+    pub fn reload(&self, files: &Files, is_valid: impl Fn(&[u8]) -> bool) -> Result<bool, TlsError> {
         let Shared { certificate_path, key_path, current } = &*self.0;
         let loaded = Loaded::read(files, certificate_path, key_path)?;
         let has_changed = loaded.chain != current.borrow().chain;
         if has_changed {
+            if !is_valid(&loaded.leaf) && is_valid(&self.certificate()) {
+                return Err(invalid("certificate", "it has expired, or is not valid yet"));
+            }
             current.send_replace(loaded);
         }
         Ok(has_changed)

@@ -28,10 +28,11 @@ impl ListenerCertificates {
     }
 
     /// Reads all files again, and logs each change and each failure. Blocks the calling thread.
-    pub fn reload(&self, files: &Files) {
+    pub fn reload(&self, files: &Files, now: Timestamp) {
+        let is_valid = |der: &[u8]| Validity::of_certificate(der).is_ok_and(|validity| validity.contains(now));
         let entries = self.0.lock().clone();
         for Entry { listener, tls } in entries {
-            match tls.reload(files) {
+            match tls.reload(files, is_valid) {
                 Ok(false) => {}
                 Ok(true) => tracing::info!(listener, sha256 = tls.fingerprint(), "loaded a new certificate"),
                 Err(error) => tracing::error!(

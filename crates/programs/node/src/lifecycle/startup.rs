@@ -139,7 +139,8 @@ async fn reload_certificates(daemon: Arc<Daemon>, mut hangups: Option<Signal>) {
             Some(()) = async { hangups.as_mut()?.recv().await } => tracing::info!("received SIGHUP; reloading certificates"),
             () = daemon.platform.clock.sleep(RELOAD_INTERVAL) => {}
         }
-        daemon.blocking(|daemon| daemon.certificates.reload(&daemon.platform.files)).await;
+        let now = control::wall_time(&daemon.platform.clock);
+        daemon.blocking(move |daemon| daemon.certificates.reload(&daemon.platform.files, now)).await;
     }
 }
 

@@ -214,8 +214,12 @@ fn expiring_certificates_are_sent() {
 
 /// Writes a certificate and its key to one file. It is valid from 2025 until the given day of 2026, in which a world begins.
 pub fn write_certificate(path: &Path, month: u8, day: u8) {
+    write_certificate_from(path, (2025, 1, 1), month, day);
+}
+
+fn write_certificate_from(path: &Path, (first_year, first_month, first_day): (i32, u8, u8), month: u8, day: u8) {
     let mut params = rcgen::CertificateParams::new(["nas.example".to_owned()]).unwrap();
-    params.not_before = rcgen::date_time_ymd(2025, 1, 1);
+    params.not_before = rcgen::date_time_ymd(first_year, first_month, first_day);
     params.not_after = rcgen::date_time_ymd(2026, month, day);
     let key = rcgen::KeyPair::generate().unwrap();
     fs::write(path, params.self_signed(&key).unwrap().pem() + &key.serialize_pem()).unwrap();
@@ -243,5 +247,29 @@ fn expiring_certificates_of_listeners_are_sent_until_their_files_are_replaced() 
         for listener in LISTENERS {
             webhook.wait_for("resolved", &format!("listener_certificate_expiring n1:{listener}"));
         }
+    });
+}
+
+#[test]
+fn certificate_of_a_listener_is_not_replaced_before_the_next_is_valid() {
+    simulate(|| {
+        let port = free_ports(1).unwrap()[0];
+        let cluster = Cluster::start_prepared(1, |node| {
+            write_certificate(&node.dir().join("tls.pem"), 6, 1);
+            node.configure(&format!("[console]\nlisten = '127.0.0.1:{port}'\ncertificate = 'tls.pem'\nkey = 'tls.pem'\n"))
+                .unwrap();
+        });
+        let cluster = cluster.unwrap();
+        let node = &cluster.nodes()[0];
+        let is_loaded_after_a_minute = || {
+            node.machine().skip_monotonic_time(Duration::from_mins(1));
+            sim::cluster::sleep(Duration::from_secs(1));
+            node.log().contains("loaded a new certificate")
+        };
+        cluster.form().unwrap();
+        write_certificate_from(&cluster.path("n1/tls.pem"), (2026, 1, 2), 12, 31);
+        assert!(!is_loaded_after_a_minute(), "{}", node.log_tail());
+        node.machine().jump_clock(24 * 3_600_000_000_000);
+        assert!(is_loaded_after_a_minute(), "{}", node.log_tail());
     });
 }
