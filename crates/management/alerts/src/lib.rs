@@ -47,6 +47,8 @@ pub struct Alerts {
     pub history: History,
     /// Lets the checks of backups read no file while none changes.
     pub backup_cache: Arc<backup::AlertCache>,
+    /// Has the credentials of sites, whose expiry is checked.
+    pub secrets: Arc<backup::sites::Secrets>,
     /// This node's name.
     pub name: String,
 }
@@ -91,8 +93,10 @@ impl Alerts {
         alerts.extend(root.ok().and_then(|root| of_authority(root.expires(), now)));
         let cache = Arc::clone(&self.backup_cache);
         let state = self.state.clone();
+        let secrets = Arc::clone(&self.secrets);
         let complete = move |view: View| {
             alerts.extend(of_state(&state, &view, &cache, now));
+            alerts.extend(v1::Alert::of_check("credentials of sites", secrets.expiry_alerts(&view, now)));
             let notifications = notify::alerts(&view, &mut alerts);
             alerts.extend(v1::Alert::of_check("notifications", notifications.map(|()| None)));
             Ok::<_, ClusterError>(alerts)

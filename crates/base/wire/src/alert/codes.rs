@@ -292,6 +292,9 @@ alert_codes! {
     ListenerCertificateExpiring = "listener_certificate_expiring", Warning, Value,
         "Browsers refuse the node's console or share links once it has expired.",
         |_| [];
+    SiteCredentialsExpiring = "site_credentials_expiring", Warning, Site,
+        "Backups fail, and tiered files cannot be read, once they have expired.",
+        |site| [update_site_credentials(site)];
     AuthorityExpiring = "authority_expiring", Warning, Value,
         "No node or client can connect once it has expired.",
         |_| [rotate_authority()];

@@ -216,6 +216,7 @@ fn assemble(daemon: &Arc<Daemon>, started: Started) -> Member {
         roots: keys.pki.roots.subscribe(),
         history: notify::History::default(),
         backup_cache: Arc::default(),
+        secrets: Arc::clone(&secrets),
         name: config.name.clone(),
     };
     let pace = watch::Sender::new(cluster::pacing::Pace::from(&config.blocks));

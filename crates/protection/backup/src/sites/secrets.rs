@@ -17,9 +17,9 @@ use repo::WriterKeys;
 use runtime::{Clock, blocking};
 use site::{Config, Credentials, Operation, Site, SiteError, Veto};
 use tokio::time::Instant;
-use types::problem::Remedy;
-use types::{ClusterRole, ErrorKind, RepositoryId};
-use wire::{ErrorCode, Failure};
+use types::problem::{Remedy, Span};
+use types::{ClusterRole, ErrorKind, RepositoryId, Timestamp, text};
+use wire::{AlertCode, ErrorCode, Failure, v1};
 
 use super::revert::ProbedStore;
 use super::{Move, ReadKey, TieringKey};
@@ -34,6 +34,9 @@ const UNCOMMITTED_GRACE: Duration = Duration::from_mins(30);
 /// How long a site's credentials from before this process may wait; longer than a proposal lives. If their request is still
 /// running, its node has not restarted and keeps them, and the others fetch them again after the commit.
 const RESTART_GRACE: Duration = Duration::from_secs(20);
+
+/// How long before their end a site's credentials raise an alert.
+const EXPIRY_NOTICE: Duration = Duration::from_hours(30 * 24);
 
 /// Stores the secrets of sites, and opens sites with them.
 #[derive(Clone)]
@@ -50,6 +53,18 @@ impl Secrets {
     /// Creates the store.
     pub fn new(state: Arc<dyn State>, keystore: Keystore, clock: Clock) -> Self {
         Self { state, keystore, clock, expiry: Arc::default(), meter: Meter::default() }
+    }
+
+    /// Returns an alert for each site whose stored credentials end within 30 days of the wall clock time `now`. Blocks.
+    pub fn expiry_alerts(&self, view: &View, now: Timestamp) -> Result<Vec<v1::Alert>, StateError> {
+        let alert = |record: types::Site| {
+            let identity = stored(&self.keystore, record.credentials?)?.identity?;
+            let end = site::expiry_of(&identity).filter(|end| *end <= now.plus(EXPIRY_NOTICE))?;
+            let tense = if end <= now { "expired" } else { "expire" };
+            let summary = text!("The credentials of site {} {} at {}.", Span::site(&record.name), tense, Span::time(end));
+            Some(AlertCode::SiteCredentialsExpiring.alert(&record.name, summary))
+        };
+        Ok(view.sites()?.into_iter().filter_map(alert).collect())
     }
 
     /// Returns the credentials that were replaced, whose site was removed, or that were never committed, and the

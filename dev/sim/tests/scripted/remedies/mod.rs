@@ -93,6 +93,7 @@ remedy_tests! {
         sites::nearly_full_site_is_enlarged: SiteNearlyFull;
         sites::damaged_site_is_repaired: SiteDamaged;
         sites::partial_rebuild_gets_its_source: JobPartial;
+        sites::expiring_signature_is_replaced: SiteCredentialsExpiring;
         sites::moved_site_gets_a_new_kit: KitOutdated;
         sites::bucket_gets_locks_that_are_extended: NoObjectLock, LocksNotExtended;
         sites::prune_gets_its_turn: PruneOverdue;

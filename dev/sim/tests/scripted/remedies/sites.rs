@@ -148,6 +148,18 @@ pub fn partial_rebuild_gets_its_source() {
     alert.assert_cured(|| admin.can_restore("first"));
 }
 
+/// A world begins on the first day of 2026.
+pub fn expiring_signature_is_replaced() {
+    let (cluster, admin) = form(1, "");
+    for (file, end) in [("first", "2026-01-30"), ("next", "2026-02-02")] {
+        fs::write(cluster.path(file), format!("AZURE_STORAGE_SAS_TOKEN=sp=rwlc&se={end}&sig=a\n")).unwrap();
+    }
+    admin.add_site("az://container/nas --account office --credentials-file DIR/first");
+    let alert = admin.sees(AlertCode::SiteCredentialsExpiring);
+    alert.run_with(Action::UpdateSiteCredentials, &[("FILE", "next")]);
+    alert.assert_cured(|| admin.succeeds("site test cloud"));
+}
+
 /// Copies the site from its directory to a bucket, and moves it there.
 fn move_site(admin: &Admin) {
     let bucket = Sites::install(&world()).objects("s3://new/nas");
