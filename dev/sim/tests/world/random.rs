@@ -82,6 +82,18 @@ fn clusters_change_roles() {
 }
 
 #[test]
+fn lone_node_lives_for_twelve_days() {
+    let (has_passed, report) = simulate("--scenario years --seed 119 --days 12 --wakings 1");
+    assert!(has_passed && report.contains("table tiered") && report.contains("restored-backup"), "{report}");
+}
+
+#[test]
+fn three_nodes_live_for_days() {
+    let (has_passed, report) = simulate("--scenario years --seed 120 --days 3 --nodes 3 --wakings 1");
+    assert!(has_passed && report.contains("restored-backup"), "{report}");
+}
+
+#[test]
 fn scenario_that_cannot_plant_a_bug_refuses_it() {
     let (has_passed, report) = simulate("--scenario idle --seed 117 --plant early-ack");
     assert!(!has_passed && report.contains("--plant needs"), "{report}");

@@ -61,7 +61,8 @@ impl Secrets {
             let identity = stored(&self.keystore, record.credentials?)?.identity?;
             let end = site::expiry_of(&identity).filter(|end| *end <= now.plus(EXPIRY_NOTICE))?;
             let tense = if end <= now { "expired" } else { "expire" };
-            let summary = text!("The credentials of site {} {} at {}.", Span::site(&record.name), tense, Span::time(end));
+            let summary =
+                text!("The credentials of site {} {} at {}.", Span::site(&record.name), tense, Span::time(end));
             Some(AlertCode::SiteCredentialsExpiring.alert(&record.name, summary))
         };
         Ok(view.sites()?.into_iter().filter_map(alert).collect())

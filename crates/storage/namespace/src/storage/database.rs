@@ -236,7 +236,8 @@ impl Database {
     /// Returns the size of the memtables, which is more than a flush writes.
     pub fn unflushed_bytes(&self) -> Result<u64> {
         let bytes = |family| self.db.property_int_value_cf(self.family(family), "rocksdb.cur-size-all-mem-tables");
-        let sum: Result<u64, _> = Family::ALL.into_iter().map(|family| bytes(family).map(Option::unwrap_or_default)).sum();
+        let sum: Result<u64, _> =
+            Family::ALL.into_iter().map(|family| bytes(family).map(Option::unwrap_or_default)).sum();
         sum.map_err(|cause| self.error("measuring the memtables", cause))
     }
 

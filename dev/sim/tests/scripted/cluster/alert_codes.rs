@@ -256,8 +256,10 @@ fn certificate_of_a_listener_is_not_replaced_before_the_next_is_valid() {
         let port = free_ports(1).unwrap()[0];
         let cluster = Cluster::start_prepared(1, |node| {
             write_certificate(&node.dir().join("tls.pem"), 6, 1);
-            node.configure(&format!("[console]\nlisten = '127.0.0.1:{port}'\ncertificate = 'tls.pem'\nkey = 'tls.pem'\n"))
-                .unwrap();
+            node.configure(&format!(
+                "[console]\nlisten = '127.0.0.1:{port}'\ncertificate = 'tls.pem'\nkey = 'tls.pem'\n"
+            ))
+            .unwrap();
         });
         let cluster = cluster.unwrap();
         let node = &cluster.nodes()[0];

@@ -34,7 +34,8 @@ impl FileHook for SmallDisk {
     }
 
     fn space(&self, path: &Path) -> Option<Space> {
-        path.starts_with(&self.dir).then(|| Space { free: self.total.saturating_sub(used(&self.dir)), total: self.total })
+        path.starts_with(&self.dir)
+            .then(|| Space { free: self.total.saturating_sub(used(&self.dir)), total: self.total })
     }
 }
 
