@@ -152,9 +152,8 @@ impl Feed {
         self.merging.extend(added.into_iter().rev());
         events.retain(is_foreign);
         for event in &mut self.merging {
-            let file = control::optional(view.attributes(event.lin))?;
-            if let Some(file) = file.filter(|file| file.revision > event.revision) {
-                event.revision = file.revision;
+            if let Some(modified) = view.last_modification(event.lin)?.filter(|modified| *modified > event.revision) {
+                event.revision = modified;
                 events.push(FileEvent { action: FileAction::Write, ..event.clone() });
             }
         }

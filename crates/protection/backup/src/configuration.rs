@@ -96,6 +96,7 @@ const RECORD_KINDS: &[(&str, Recovery)] = &[
     ("erasure check", Recovery::Dropped),
     ("erasure search", Recovery::Dropped),
     ("format level", Recovery::Dropped),
+    ("fragmented region", Recovery::Dropped),
     ("import lock", Recovery::Dropped),
     ("invitation", Recovery::Dropped),
     ("job", Recovery::Dropped),

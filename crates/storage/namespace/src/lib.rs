@@ -64,6 +64,7 @@ pub use apply::{Applied, Entry, MembershipChange, PendingCheck, Prepared, Result
 pub use backup::destinations::{Destination, Destinations};
 pub use check::{CheckReport, Inconsistency};
 pub use error::{DatabaseFault, Failure, StoreError};
+pub use fs::fragmentation::{FragmentedRegion, Region, WINDOW_LENGTH, window_of};
 pub use quota::allowance::Coverage;
 pub use rules::InheritedRule;
 pub use salvage::{ClosedStore, Salvaged, TableSize};
@@ -72,12 +73,13 @@ pub use schema::family::Family;
 pub use schema::rows::{FinalPermissions, HeldLeases, LastConsistencyCheck, LeaseCounts, Usage};
 pub use schema::time::{CLOCK_SKEW_MAX, TIME_SLACK, TimeJump};
 pub use session::leases::SMB_SERVER_LABEL;
-pub use session::{GATEWAY_LABEL, LEASE_TICKS};
+pub use session::{DEFRAGMENTER_LABEL, GATEWAY_LABEL, LEASE_TICKS};
 pub use storage::budget::{is_bounded_by_size, is_quick};
 #[doc(hidden)]
 pub use storage::damage;
 pub use storage::database::CACHE_BYTES;
 pub use storage::genesis::GENESIS;
+pub use storage::write_feed::{RecentWrites, WrittenWindow};
 pub use view::{
     Allowance, Backlog, Change, ChangeCursor, ChangePage, DirectoryEntry, ExtentSearch, File, FileExtents, Lease,
     MisplacedBlock, MovedPage, NamedLock, OutstandingRecall, PathChange, PlacementWalk, Repair, ReplicaCursor,
@@ -86,7 +88,7 @@ pub use view::{
 };
 pub use view::{
     CandidatePage, FileAuditStatus, FileEventPage, Losses, LostCount, LostExtent, LostFile, LostPage, LostSample,
-    OpenHandle,
+    OpenHandle, RangeExtents,
 };
 
 /// The names and versions of this crate's on-disk formats, for `--version`.

@@ -125,7 +125,9 @@ pub fn replacements(view: &View, base: SnapshotId, to: Option<SnapshotId>, stop:
         if is_gone || (flags.contains(ChangeFlags::LINKS) && is_in_recycle_bin(&newer, lin)?) {
             add_entry(&mut removed, &older, lin, |_| true)?;
         }
-        if !is_gone && flags.contains(ChangeFlags::CONTENT) { compare(lin, lin) } else { Ok(()) }
+        // A rewrite changes the blocks, but not the bytes.
+        let is_written = !is_gone && flags.contains(ChangeFlags::CONTENT) && !newer.is_unmodified_since(lin, older.revision())?;
+        if is_written { compare(lin, lin) } else { Ok(()) }
     })?;
     let mut removed = by_directory(removed);
     let mut created = FairSample::new();

@@ -132,6 +132,9 @@ fn add_differences(files: &Files, scope: &mut Scope, histories: &mut BTreeMap<Li
     loop {
         let page = files.live.changed_after(files.base.id, cursor, PAGE)?;
         for change in page.changes {
+            if files.live.is_unmodified_since(change.lin, files.base.view.revision())? {
+                continue;
+            }
             let file = files.file(change.lin);
             if histories.contains_key(&file) || scope.has_file(files, file, None)? {
                 histories.entry(file).or_default();

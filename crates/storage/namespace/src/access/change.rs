@@ -197,6 +197,8 @@ impl Guard<'_> {
         Ok(())
     }
 
+    /// Only the log of release 0.4.0 has rewrites by clients.
+    ///
     /// A rewrite keeps the set-ID bits and capabilities that a write would drop, and nothing verifies that it keeps the bytes. It
     /// must therefore not let a subject choose the contents of a program that runs with someone else's privileges.
     fn rewrite(&self, lin: Lin) -> Result<(), Failure> {

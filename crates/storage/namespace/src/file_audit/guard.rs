@@ -17,7 +17,9 @@ fn check(tx: &Transaction<'_>, condition: &Expected) -> Result<(), Failure> {
     let (lin, holds) = match condition {
         Expected::Revision { lin, revision } => {
             let inode = version::<Inodes>(tx, ReadPoint::Head, lin)?;
-            (*lin, inode.is_some_and(|inode| inode.revision == *revision))
+            // Rewrites since then are no conflict.
+            let unchanged = inode.map(|inode| inode.row.rewritten_from.unwrap_or(inode.revision)..=inode.revision);
+            (*lin, unchanged.is_some_and(|unchanged| unchanged.contains(revision)))
         }
         Expected::Entry { parent, name, lin } => {
             let entry = tx.entry(&entry_key(*parent, name))?;

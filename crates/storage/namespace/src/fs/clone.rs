@@ -46,6 +46,7 @@ pub fn clone(tx: &mut Transaction<'_>, clone: &CloneRange) -> Result<Outcome, Fa
         (None, _) => share(tx, clone, &mut target, &Source { point, content: None, range })?,
     };
     target.row.size = target.row.size.max(to.start + done);
+    tx.churn.earn_nothing();
     tx.save_written(target, clone.mtime)?;
     tx.check_placement_later(clone.to)?;
     tx.convert_clone(clone.to)?;
@@ -156,7 +157,7 @@ fn share(tx: &mut Transaction<'_>, clone: &CloneRange, target: &mut Inode, sourc
 /// The source extents that one operation shares.
 ///
 /// The range stops before the first tail. Tails have no block, and copying them would let a small request add unbounded
-/// data to the state; the client must first flush the tail to a block.
+/// data to the state; the client must copy them itself.
 struct Shared {
     rows: Vec<(ExtentKey, ExtentRow)>,
     /// The offset up to which `rows` is complete.

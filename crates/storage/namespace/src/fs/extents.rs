@@ -99,6 +99,7 @@ impl Transaction<'_> {
             if let Some(truncations) = existing {
                 let range = FileRange { start: extent.offset, end: publish::end_of(extent) };
                 replaced += self.clear_range(content, truncations, range, EXTENTS_MAX - replaced)?;
+                self.churn.add_extent(extent.offset, extent.length.into());
             }
             self.put_extent(key, ExtentRow::Block(row))?;
         }
@@ -163,6 +164,9 @@ impl Transaction<'_> {
     /// Replaces an extent with its parts outside `range`.
     pub fn trim_extent(&mut self, key: ExtentKey, row: &ExtentRow, range: FileRange) -> Result<()> {
         let ExtentKey { content, offset } = key;
+        let start = offset.max(range.start);
+        let removed = end_of(offset, row).min(range.end).saturating_sub(start);
+        self.churn.remove(start, removed, matches!(row, ExtentRow::Tail(_)));
         self.drop_extent(key, row, self.revision())?;
         if let Some(left) = slice_extent(offset, row, offset, range.start) {
             self.put_extent(key, left)?;

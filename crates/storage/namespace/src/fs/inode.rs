@@ -34,6 +34,7 @@ impl Transaction<'_> {
     /// Saves a file whose data changed, updating `mtime` and dropping privileges.
     pub fn save_written(&mut self, mut inode: Inode, mtime: Option<Timestamp>) -> Result<Attributes> {
         inode.row.mtime = mtime.unwrap_or(self.file_time());
+        self.note_fragmentation(&mut inode)?;
         let flags = self.drop_privileges(&mut inode, Cause::Write)?;
         self.save(inode, ChangeFlags::CONTENT | flags)
     }
@@ -68,7 +69,7 @@ impl Transaction<'_> {
         if !self.is_untrusted {
             return self.write_inode(inode, ChangeFlags::CONTENT);
         }
-        // Nothing verifies that the bytes are the same, so a client's rewrite must show as a change.
+        // Release 0.4.0 let clients rewrite, and its log may end with that. Nothing verified that the bytes were the same.
         inode.row.ctime = self.file_time();
         self.write_inode(inode, ChangeFlags::CONTENT | ChangeFlags::ATTRIBUTES)
     }

@@ -4,8 +4,8 @@
 //! [tail](tails) of recently appended bytes. Operations that may touch unbounded numbers of extents either process a
 //! prefix and return what remains ([`clear`], [`clone`]) or defer the cleanup ([`truncate`]).
 //!
-//! There is no background compaction. The writing client flushes tails and merges small extents with a [`rewrite`], so
-//! the cost falls on the writer and the leader never has to read or encode file data.
+//! Changes note the [`fragmentation`] that they cause. The defragmenter then flushes tails and merges short extents with a
+//! [`rewrite`].
 
 #![deny(clippy::wildcard_enum_match_arm, reason = "this module decides what is committed")]
 
@@ -15,6 +15,7 @@ pub mod clear;
 pub mod clone;
 pub mod create;
 mod extents;
+pub mod fragmentation;
 pub mod import;
 pub mod inode;
 pub mod link;

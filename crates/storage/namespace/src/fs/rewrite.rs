@@ -1,7 +1,7 @@
 //! Rewrites: moving unchanged bytes into new blocks, to flush tails or merge small extents
-//! (docs/protocols/storage-data.md#block-integrity).
+//! (docs/protocols/storage-data.md#defragmentation).
 
-use types::{Extent, ExtentFault, NewExtent, OperationError, Outcome, Quantity, Revision, Rewrite};
+use types::{Extent, ExtentFault, NewExtent, OperationError, Outcome, Quantity, RecordKind, Revision, Rewrite};
 
 use super::clear;
 use crate::blocks::publish::{self, EXTENTS_MAX, check_shape};
@@ -13,20 +13,23 @@ use crate::schema::rows::{Body, end_of};
 use crate::storage::{ReadPoint, Transaction, tree};
 
 /// Publishes those of the new extents whose ranges have not changed since revision `as_of`. Skipping the others lets a
-/// client defragment a file that is being written.
+/// node defragment a file that is being written.
 ///
-/// Extent rows are immutable, so if rows born by `as_of` cover a range without gaps, the client read exactly these
+/// Extent rows are immutable, so if rows born by `as_of` cover a range without gaps, the node read exactly these
 /// bytes.
 pub fn rewrite(tx: &mut Transaction<'_>, rewrite: &Rewrite) -> Result<Outcome, Failure> {
     let Rewrite { lin, offset, length, as_of, ref extents } = *rewrite;
-    let inode = tx.file(lin)?;
+    if tx.has_level_4()? {
+        super::standby::reject_in_test(&*tx, RecordKind::File, "/")?;
+    }
+    let mut inode = tx.file(lin)?;
     let range = clear::range(offset, length)?;
     expect_span(extents, range)?;
     check_shape(extents)?;
     let changed = OperationError::RangeChanged { lin, offset };
     let Body::Extents(since) = inode.row.body else { return Err(changed.into()) };
     let content = ContentKey { lin, since };
-    // The client cannot have read a future revision.
+    // The node cannot have read a future revision.
     if as_of >= tx.revision() {
         return Err(changed.into());
     }
@@ -35,10 +38,11 @@ pub fn rewrite(tx: &mut Transaction<'_>, rewrite: &Rewrite) -> Result<Outcome, F
         return Err(changed.into());
     }
     tx.publish(content, &unchanged)?;
+    tx.charge_rewrite(&mut inode, extents.iter().map(|new| u64::from(new.extent.length)).sum());
     Ok(Outcome::Inode(tx.save_rewritten(inode)?))
 }
 
-/// Returns the extents whose ranges are unchanged. Those that continue each other within a block become one, so a client
+/// Returns the extents whose ranges are unchanged. Those that continue each other within a block become one, so a node
 /// can divide a range to limit what a conflict costs.
 fn unchanged_extents(
     tx: &mut Transaction<'_>,

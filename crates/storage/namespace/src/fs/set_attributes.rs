@@ -24,6 +24,7 @@ pub fn set_attributes(tx: &mut Transaction<'_>, lin: Lin, changes: &AttributeCha
     let mut flags = ChangeFlags::ATTRIBUTES;
     if let Some(size) = changes.size {
         resize(tx, &mut inode, size)?;
+        tx.note_fragmentation(&mut inode)?;
         inode.row.mtime = tx.file_time();
         flags = flags | ChangeFlags::CONTENT | tx.drop_privileges(&mut inode, Cause::Write)?;
     }
@@ -76,6 +77,7 @@ pub fn resize(tx: &mut Transaction<'_>, inode: &mut Inode, size: u64) -> Result<
         }
         Body::Extents(since) if size < inode.row.size => {
             tx.truncate_at(ContentKey { lin, since: *since }, size)?;
+            tx.churn.remove(size - 1, inode.row.size - size, false);
         }
         Body::Extents(_) | Body::Directory | Body::Target(_) | Body::Nothing | Body::Device(_) => {}
     }

@@ -1,4 +1,4 @@
-//! Tails: small appends and overwrites, stored in the state until the client flushes them to a block
+//! Tails: small appends and overwrites, stored in the state until the defragmenter flushes them to a block
 //! (docs/protocols/storage-data.md#block-integrity).
 //!
 //! Tails are split into 4 KiB rows, and an append extends the last row. Appending a line thus rewrites a few KiB rather
@@ -35,6 +35,7 @@ impl Transaction<'_> {
             Body::Inline(bytes) => {
                 let key = ExtentKey { content: ContentKey { lin, since: fresh }, offset: 0 };
                 self.put_extent(key, ExtentRow::Tail(bytes.clone()))?;
+                self.churn.add_tails(0, bytes.len() as u64);
                 fresh
             }
             Body::Directory | Body::Target(_) | Body::Nothing | Body::Device(_) => fresh,
@@ -53,13 +54,14 @@ impl Transaction<'_> {
             return Err(OperationError::TailFull { lin: content.lin, from: end }.into());
         };
         let tails = || last.iter().filter(|(_, extent)| matches!(extent, ExtentRow::Tail(_)));
-        // Data just moved out of the inode is exempt: the client had no chance to flush it.
+        // Data just moved out of the inode is exempt: there was no chance to flush it.
         let is_fresh = content.since == self.revision();
         let tail_bytes: u64 = if is_fresh { 0 } else { tails().map(|(_, extent)| extent.length()).sum() };
         if tail_bytes + bytes.len() as u64 > TAIL_LENGTH_MAX as u64 {
             let from = tails().last().map_or(end, |(key, _)| key.offset);
             return Err(OperationError::TailFull { lin: content.lin, from }.into());
         }
+        self.churn.add_tails(end, bytes.len() as u64);
         match last.first() {
             Some((key, extent @ ExtentRow::Tail(before)))
                 if end_of(key.offset, extent) == end && before.len() < ROW_LENGTH_MAX =>
@@ -79,6 +81,7 @@ impl Transaction<'_> {
             let range = FileRange { start: *offset, end: offset + bytes.len() as u64 };
             replaced += self.clear_range(content, &truncations, range, EXTENTS_MAX - replaced)?;
             self.put_tails(ExtentKey { content, offset: *offset }, bytes)?;
+            self.churn.add_tails(*offset, bytes.len() as u64);
         }
         if self.tail_length(content)? > FILE_TAILS_LENGTH_MAX {
             return Err(OperationError::TailFull { lin: content.lin, from: 0 }.into());

@@ -30,7 +30,9 @@ pub fn slot(id: SessionId) -> String {
 
 /// Records a session that is being closed, unless there is no snapshot to compare its changes with.
 pub fn remember(tx: &mut Transaction<'_>, id: SessionId, row: SessionRow) -> Result<(), Failure> {
-    if tx.newest_snapshot()?.is_none() {
+    // The defragmenter is nobody's writer, and its many sessions would displace the others.
+    let is_defragmenter = matches!(row.owner, Some(Principal::Node(_))) && row.label == super::DEFRAGMENTER_LABEL;
+    if is_defragmenter || tx.newest_snapshot()?.is_none() {
         return Ok(());
     }
     record::put(tx, &slot(id), &ClosedSession { id, label: row.label, owner: row.owner })

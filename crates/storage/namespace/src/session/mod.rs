@@ -46,6 +46,8 @@ pub const LEASE_TICKS: u64 = 60;
 
 /// The label of the session in which a node commits the changes of its NFS clients is this, followed by the node's ID.
 pub const GATEWAY_LABEL: &str = "gateway of node ";
+/// The label of the sessions in which a node stores the blocks of rewrites.
+pub const DEFRAGMENTER_LABEL: &str = "defragmenter";
 
 /// The deterministic result of an operation.
 pub type OperationResult = Result<Outcome, OperationError>;

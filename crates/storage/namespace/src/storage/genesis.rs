@@ -53,6 +53,7 @@ pub const fn root() -> InodeRow {
         extents: 0,
         allocation: None,
         rewritten_from: None,
+        rewrite_budget: 0,
         final_permissions: None,
         locked: Revision(0),
         removed_names: RemovedNames { recent: Vec::new(), forgotten: Revision(0) },

@@ -24,6 +24,7 @@ pub mod record_cache;
 pub mod shared_caches;
 pub mod transaction;
 pub mod tree;
+pub mod write_feed;
 
 pub use database::{Database, DbSnapshot, Direction, Pair, Pairs, Rows};
 pub use history::{

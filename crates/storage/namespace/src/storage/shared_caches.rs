@@ -12,6 +12,7 @@ use crate::schema::keys::{Key as _, LinkKey, RecordKey};
 use crate::schema::rows::RecordRow;
 use crate::storage::database::Rows;
 use crate::storage::read::{Read as _, decode_row};
+use crate::storage::write_feed::WriteFeed;
 
 /// At least this many of the latest entries are kept, and at most twice as many, which take 25 MiB.
 const GENERATION_LENGTH: usize = 200_000;
@@ -22,6 +23,7 @@ const HINTS_MAX: usize = 4096;
 pub struct SharedCaches {
     pub digests: DigestCache,
     pub links: LinkHints,
+    pub writes: WriteFeed,
     lists: ListCache,
 }
 

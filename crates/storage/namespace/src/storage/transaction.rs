@@ -86,6 +86,8 @@ pub struct Transaction<'a> {
     pub growth: BTreeMap<crate::schema::keys::ContentKey, crate::fs::allocation::Growth>,
     /// Whether the cluster has reached format level 4, if known. Every new file and every write asks.
     pub has_level_4: Option<bool>,
+    /// How the operation has fragmented its file, until it saves the inode.
+    pub churn: crate::fs::fragmentation::Churn,
     /// The blocks that the operation publishes without replicas; see [`types::Import`].
     pub imported: BTreeMap<types::BlockId, crate::blocks::location::Imported>,
     /// The session that issued the operation; `None` for internal operations.
@@ -137,6 +139,7 @@ impl<'a> Transaction<'a> {
             added_extents: BTreeMap::new(),
             growth: BTreeMap::new(),
             has_level_4: None,
+            churn: crate::fs::fragmentation::Churn::default(),
             imported: BTreeMap::new(),
             caller: None,
             caller_uid: None,
@@ -181,6 +184,7 @@ impl<'a> Transaction<'a> {
         self.precondition = None;
         self.added_extents.clear();
         self.growth.clear();
+        self.churn = crate::fs::fragmentation::Churn::default();
         self.imported.clear();
         self.budget.begin();
         self.progress.revision = self.progress.revision.next();

@@ -215,6 +215,10 @@ impl View {
     /// Describes by path how an inode that [`View::changed_since`] reported differs between this view and `newer`. As in
     /// `zfs diff`, a renamed directory is one change, whatever it contains.
     pub fn path_changes(&self, newer: &Self, lin: Lin) -> Result<Vec<PathChange>, Failure> {
+        let modified = self.last_modification(lin)?;
+        if modified.is_some() && modified == newer.last_modification(lin)? {
+            return Ok(Vec::new());
+        }
         let (before, old_links) = self.with_links(lin)?;
         let (after, new_links) = newer.with_links(lin)?;
         let Some(kind) = before.as_ref().or(after.as_ref()).map(|attributes| attributes.kind) else {

@@ -125,6 +125,9 @@ pub struct InodeRow {
     /// What the extents of a file cover. `None` if it has no extent map, or one from before format level 4.
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
     pub allocation: Option<Allocation>,
+    /// The bytes that the defragmenter may still rewrite; see [`crate::fs::fragmentation`].
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub rewrite_budget: u64,
 }
 
 /// Totals over the head extents of a content generation, including its tails and the orphans that are not dropped yet.
@@ -227,7 +230,7 @@ pub const fn weight_of(length: usize) -> usize {
 pub enum ExtentRow {
     /// Data stored in a block.
     Block(BlockExtentRow),
-    /// Appended or patched data, stored in the row until the client flushes it to a block: 1 to
+    /// Appended or patched data, stored in the row until the defragmenter flushes it to a block: 1 to
     /// [`crate::fs::tails::ROW_LENGTH_MAX`] bytes.
     Tail(Bytes),
 }
