@@ -217,12 +217,20 @@ impl Namespace for NamespaceService {
         let read = move |view: View| {
             admission.authorize_read(&view, Lin(lin), Need::Read)?;
             admission.audit_read(Lin(lin));
-            Ok(view.list_extents(Lin(lin), offset, limit)?)
+            Ok((view.list_extents(Lin(lin), offset, limit)?, view.last_modification(Lin(lin))?))
         };
-        let FileExtents { extents, next, changed, size, since } = self.read_at(snapshot, read).await?;
+        let (FileExtents { extents, next, changed, size, since }, modified) = self.read_at(snapshot, read).await?;
         let extents = extents.into_iter().map(Into::into).collect();
         let since = since.map_or(0, Revision::get);
-        Ok(Response::new(v1::ListExtentsResponse { extents, next_offset: next, changed: changed.0, size, since }))
+        let modified = modified.unwrap_or(changed).0;
+        Ok(Response::new(v1::ListExtentsResponse {
+            extents,
+            next_offset: next,
+            changed: changed.0,
+            size,
+            since,
+            modified,
+        }))
     }
 
     async fn seek_file(&self, request: Request<v1::SeekFileRequest>) -> RpcResult<v1::SeekFileResponse> {

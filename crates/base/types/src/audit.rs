@@ -296,6 +296,8 @@ named_enum! {
         UpdateAddress = "address.update",
         /// A hold was released, so the blocks that it kept can be deleted.
         ReleaseHold = "hold.release",
+        /// A job was started that defragments a file or directory, or estimates the cost of that.
+        DefragmentFiles = "file.defragment",
         /// The weakened protection of a site was accepted.
         AcceptProtection = "site.accept_protection",
     }

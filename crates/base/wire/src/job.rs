@@ -106,7 +106,7 @@ macro_rules! job_details {
     )+};
 }
 
-job_details!(BackupJob, RestoreJob, RollbackJob);
+job_details!(BackupJob, DefragmentReport, RestoreJob, RollbackJob);
 job_details!(MoveReport, PruneReport, RebuildReport, ScrubReport, SiteMoveReport, VerifyReport);
 
 impl v1::Job {

@@ -75,7 +75,7 @@ fn named_quota(event: &AuditEvent, directory: &Directory) -> Option<String> {
 /// Returns whether the resource of an event contains an absolute path, or belongs to an action on files, which may also give a
 /// bare name.
 fn may_name_file(event: &AuditEvent) -> bool {
-    const ON_FILES: [Action; 12] = [
+    const ON_FILES: [Action; 13] = [
         Action::StartRestore,
         Action::RestoreSnapshot,
         Action::OverwriteFiles,
@@ -84,6 +84,7 @@ fn may_name_file(event: &AuditEvent) -> bool {
         Action::UnpinFile,
         Action::TierFiles,
         Action::RecallFiles,
+        Action::DefragmentFiles,
         Action::CreateShare,
         Action::RevokeShare,
         Action::SetAcl,

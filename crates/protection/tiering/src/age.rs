@@ -264,7 +264,10 @@ fn cold_extents(
     let mut next_cold: Option<Timestamp> = None;
     for (lin, used) in last_uses(view, &batch)? {
         let cold_from = reset.map_or(used, |reset| reset.max(used)).plus(age);
-        if cold_from <= view.state_time() && view.attributes(lin)?.ctime <= changed_by {
+        if cold_from <= view.state_time()
+            && view.attributes(lin)?.ctime <= changed_by
+            && !view.awaits_defragmentation(lin)?
+        {
             cold.insert(lin);
         } else {
             next_cold = next_cold.into_iter().chain([cold_from]).min();

@@ -5,7 +5,7 @@ use std::time::Duration;
 /// The settings of a node's background work. Rates are in bytes per second, and 0 means no limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pace {
-    /// Limits each of repair, erasure coding and placement rules, on all volumes together.
+    /// Limits each of repair, erasure coding, placement rules and defragmentation, on all volumes together.
     pub repair_rate: u64,
     /// Limits the compaction of each volume.
     pub compaction_rate: u64,
@@ -13,6 +13,8 @@ pub struct Pace {
     pub scrub_rate: u64,
     /// Every block is read at least once in this period.
     pub scrub_period_seconds: i64,
+    /// A range of a file is cold for the defragmenter once it has not been written for this long.
+    pub defragment_after: Duration,
 }
 
 /// The settings in force, which can change while the node runs.

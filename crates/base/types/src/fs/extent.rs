@@ -81,7 +81,7 @@ pub struct PublishedExtent {
     pub block_born: Revision,
 }
 
-/// Small appends or overwrites, buffered in the replicated state until a client flushes them to a block.
+/// Small appends or overwrites, buffered in the replicated state until a node flushes them to a block.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tail {
     /// Offset in the file, in bytes.

@@ -49,7 +49,7 @@ pub struct Append {
     pub mtime: Option<Timestamp>,
 }
 
-/// The arguments of a rewrite, which moves data to new blocks.
+/// The arguments of a rewrite, which moves data to new blocks. Only nodes may propose one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rewrite {
     /// The file.

@@ -69,5 +69,10 @@ impl Client {
         /// # Errors
         /// `NotFound` if it has none.
         unset_rule(UnsetRuleRequest) -> UnsetRuleResponse = placement.unset_rule, "remove the placement rule";
+        /// Starts a job that defragments a file or tree, or estimates the cost of that.
+        ///
+        /// # Errors
+        /// `NotFound` if it does not exist.
+        defragment(DefragmentRequest) -> Job = placement.defragment, "start the defragmentation";
     }
 }

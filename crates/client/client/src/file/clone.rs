@@ -99,10 +99,10 @@ impl Session {
 
     /// Clones a whole live file and returns its length, or `None` if it changed meanwhile.
     async fn clone_live(&self, from: Lin, to: Lin) -> Result<Option<u64>> {
-        let ExtentPage { size, changed, .. } = self.client().list_extents(from, PAST_END, None).await?;
+        let ExtentPage { size, modified, .. } = self.client().list_extents(from, PAST_END, None).await?;
         let Some(rest) = self.clone_first_step(whole(from, to, size)).await? else { return Ok(Some(size)) };
         let cloned = self.clone_range(rest).await;
-        let unchanged = self.client().list_extents(from, PAST_END, None).await?.changed == changed;
+        let unchanged = self.client().list_extents(from, PAST_END, None).await?.modified == modified;
         match cloned {
             Ok(()) => Ok(unchanged.then_some(size)),
             // The source was resized, so the range no longer ends at the end of the file.

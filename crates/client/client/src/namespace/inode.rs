@@ -49,6 +49,8 @@ pub struct ExtentPage {
     pub next_offset: Option<u64>,
     /// The revision of the file's last change.
     pub changed: Revision,
+    /// Like `changed`, apart from rewrites, which move the same bytes to other blocks.
+    pub modified: Revision,
     /// The length of the file, in bytes.
     pub size: u64,
     /// The revision that created the content, which changes when the file is emptied. 0 for inline content.

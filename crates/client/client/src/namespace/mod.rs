@@ -190,10 +190,17 @@ impl Client {
     ) -> Result<ExtentPage> {
         let action = "list the extents";
         let request = v1::ListExtentsRequest { lin: lin.0, offset, limit, snapshot: snapshot.map(SnapshotId::get) };
-        let v1::ListExtentsResponse { extents, next_offset, changed, size, since, .. } =
+        let v1::ListExtentsResponse { extents, next_offset, changed, size, since, modified, .. } =
             call!(self, action, namespace.list_extents(request)).await?;
         let extents = checked(action, each(extents))?;
-        Ok(ExtentPage { extents, next_offset, changed: Revision(changed), size, since: Revision(since) })
+        Ok(ExtentPage {
+            extents,
+            next_offset,
+            changed: Revision(changed),
+            modified: Revision(modified),
+            size,
+            since: Revision(since),
+        })
     }
 
     /// Returns the links to an inode, each as its directory and its name.

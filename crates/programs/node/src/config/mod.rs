@@ -201,6 +201,8 @@ pub struct BlocksConfig {
     pub scrub_days: u32,
     /// The rate limit of scrubbing, in MiB/s; 0 for none.
     pub scrub_mib_per_second: u32,
+    /// A range of a file is fully defragmented once it has not been written for this many seconds.
+    pub defragment_after_seconds: u32,
 }
 
 /// Metadata storage settings.
@@ -297,6 +299,7 @@ impl Default for BlocksConfig {
             repair_mib_per_second: 0,
             scrub_days: 30,
             scrub_mib_per_second: 0,
+            defragment_after_seconds: 3600,
         }
     }
 }

@@ -19,6 +19,7 @@ impl From<&BlocksConfig> for Pace {
             compaction_rate: mebibytes(blocks.compaction_mib_per_second),
             scrub_rate: mebibytes(blocks.scrub_mib_per_second),
             scrub_period_seconds: i64::from(blocks.scrub_days) * 86_400,
+            defragment_after: Duration::from_secs(blocks.defragment_after_seconds.into()),
         }
     }
 }

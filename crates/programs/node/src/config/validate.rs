@@ -30,6 +30,7 @@ const CERTIFICATE_SECONDS: RangeInclusive<u32> = 4..=super::certificate_seconds(
 const ALERT_INTERVAL_SECONDS: RangeInclusive<u32> = 1..=30;
 
 const SEGMENT_MIB: RangeInclusive<u32> = 1..=4096;
+const DEFRAGMENT_AFTER_SECONDS: RangeInclusive<u32> = 1..=30 * 86_400;
 const SCRUB_DAYS: RangeInclusive<u32> = 1..=365;
 const MIB_PER_SECOND: RangeInclusive<u32> = 1..=16_384;
 /// The minimum is a follower's normal lag under load.
@@ -143,6 +144,7 @@ fn check_volumes(config: &Config) -> Result<(), InvalidValue> {
 pub(super) fn check_blocks(blocks: &BlocksConfig) -> Result<(), InvalidValue> {
     require(blocks.capacity_mib != Some(0), "blocks.capacity_mib", || "must be at least 1".to_owned())?;
     require_in(SEGMENT_MIB, "blocks.segment_mib", blocks.segment_mib)?;
+    require_in(DEFRAGMENT_AFTER_SECONDS, "blocks.defragment_after_seconds", blocks.defragment_after_seconds)?;
     require_in(SCRUB_DAYS, "blocks.scrub_days", blocks.scrub_days)?;
     require_in(MIB_PER_SECOND, "blocks.compaction_mib_per_second", blocks.compaction_mib_per_second)?;
     require_in(0..=*MIB_PER_SECOND.end(), "blocks.repair_mib_per_second", blocks.repair_mib_per_second)?;

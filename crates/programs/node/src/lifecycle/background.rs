@@ -8,6 +8,7 @@ use alerts::{AlertMonitor, disk_tasks};
 use backup::scheduler::Scheduler;
 use cluster::balance::{Backfiller, Balancer};
 use cluster::capacity::Sampler;
+use cluster::defragment::{Defragmenter, Rewriter};
 use cluster::erasure::{Converter, ConverterContext};
 use cluster::gc::{FreedCollector, HoldMeter, OnceChecked, OrphanCollector};
 use cluster::health::HealthMonitor;
@@ -58,7 +59,8 @@ pub fn spawn(daemon: &Daemon, member: &Arc<Member>) {
     spawn_tiering(&runner, member);
     runner.spawn("parity backup", backup::ParityMonitor::new(member.shared_state()));
     runner.spawn("billing", billing::MeterTask::new(member.billing()));
-    spawn_backups(&runner, daemon, member);
+    let rewriter = spawn_defragmenter(&runner, member);
+    spawn_backups(&runner, daemon, member, rewriter);
     spawn_addresses(&runner, daemon, member);
     spawn_audit(&runner, member, &daemon.dir);
     spawn_metadata_scrub(&runner, daemon, member);
@@ -71,6 +73,15 @@ fn spawn_metadata_scrub(runner: &TaskRunner, daemon: &Daemon, member: &Member) {
     runner.spawn("metadata scrub", MetadataScrubber { scrub: scrub.clone(), is_new });
     let restart = daemon.repair.restart.clone();
     runner.spawn("metadata repair", MetadataRestarter { scrub, restart, delay: daemon.repair.restart_delay() });
+}
+
+/// Starts the defragmenter, and returns the rewriter that it shares with the jobs.
+fn spawn_defragmenter(runner: &TaskRunner, member: &Member) -> Rewriter {
+    let Member { state, files, platform, .. } = member;
+    let (reader, writer) = (files.reader.clone(), files.writer.clone());
+    let rewriter = Rewriter::new(state.clone(), reader, writer, files.metadata_space.clone(), &platform.metrics);
+    runner.spawn("defragmenter", Defragmenter::new(rewriter.clone(), member.pace.subscribe()));
+    rewriter
 }
 
 fn spawn_tiering(runner: &TaskRunner, member: &Member) {
@@ -238,9 +249,9 @@ pub fn spawn_volume(member: &Member, volume: VolumeId) {
     member.volume_tasks.lock().insert(volume, runner.tasks);
 }
 
-fn spawn_backups(runner: &TaskRunner, daemon: &Daemon, member: &Arc<Member>) {
+fn spawn_backups(runner: &TaskRunner, daemon: &Daemon, member: &Arc<Member>, rewriter: Rewriter) {
     let Member { state, config, platform, background, .. } = &**member;
-    let launching = jobs::launch(Arc::clone(member), daemon.dir.scratch.clone(), daemon.work.clone());
+    let launching = jobs::launch(Arc::clone(member), daemon.dir.scratch.clone(), daemon.work.clone(), rewriter);
     background.spawn("incarnation", OnError::Exit, launching);
     let (survey, shutdown) = (member.survey.clone(), background.shutdown());
     let limiting = async move { _ = shutdown.unless_cancelled(Box::pin(survey.limit_owner_check())).await };

@@ -8,6 +8,7 @@ use std::time::Duration;
 use backup::jobs::{Prune, Rebuild, Verify};
 use backup::sites::{Move, Mover, SiteAdmin};
 use backup::{BackupContext, BackupMetrics, Options, Runner, WorkService};
+use cluster::defragment::{Defragment, Rewriter};
 use cluster::maintenance::Scrub;
 use cluster::pki::rotation::Rotation;
 use control::TaskRunner;
@@ -42,7 +43,7 @@ impl JobKinds {
 ///
 /// It retries until Raft assigns an incarnation, which the names of upload objects contain. `scratch_dir` is for the temporary
 /// files of backups and restores.
-pub async fn launch(member: Arc<Member>, scratch_dir: PathBuf, service: WorkService) {
+pub async fn launch(member: Arc<Member>, scratch_dir: PathBuf, service: WorkService, rewriter: Rewriter) {
     let Member { state, config, platform, background, .. } = &*member;
     let shutdown = background.shutdown();
     let restorer = Restorer::new(member.imports(), scratch_dir.join("restore")).await;
@@ -56,7 +57,7 @@ pub async fn launch(member: Arc<Member>, scratch_dir: PathBuf, service: WorkServ
                 // A backup that is due must not open its site before reverted metadata has been noticed.
                 let Some(checked) = shutdown.unless_cancelled(member.files.revert_guard.check()).await else { return };
                 let Err(error) = checked else {
-                    let runner = start(&member, incarnation, restorer, scratch_dir, &service);
+                    let runner = start(&member, incarnation, restorer, scratch_dir, &service, rewriter);
                     // Nor before a promotion has been noticed, which may not have fenced that site.
                     if shutdown.unless_cancelled(state.owner_checked.cancelled()).await.is_some() {
                         runner.spawn(background.child("backup"));
@@ -74,7 +75,14 @@ pub async fn launch(member: Arc<Member>, scratch_dir: PathBuf, service: WorkServ
 }
 
 /// Starts everything but the backup runner, which it returns.
-fn start(member: &Member, incarnation: Incarnation, restorer: Restorer, dir: PathBuf, service: &WorkService) -> Runner {
+fn start(
+    member: &Member,
+    incarnation: Incarnation,
+    restorer: Restorer,
+    dir: PathBuf,
+    service: &WorkService,
+    rewriter: Rewriter,
+) -> Runner {
     tracing::info!(%incarnation, "registered incarnation");
     member.peers.processes.set_incarnation(incarnation);
     let Member { config, platform, background, .. } = member;
@@ -113,6 +121,7 @@ fn start(member: &Member, incarnation: Incarnation, restorer: Restorer, dir: Pat
         .register::<Move>(Mover { maintainer: runner.maintainer(), keystore: member.keystore.clone() })
         .register::<Tier>(tiering.clone())
         .register::<Recall>(tiering)
+        .register::<Defragment>(rewriter)
         .register::<Rotation>(member.pki_context())
         .register::<Scrub>(member.scrub_context())
         .register::<cluster::membership::Replacement>(member.survey.clone())

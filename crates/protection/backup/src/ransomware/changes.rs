@@ -126,7 +126,8 @@ pub fn replacements(view: &View, base: SnapshotId, to: Option<SnapshotId>, stop:
             add_entry(&mut removed, &older, lin, |_| true)?;
         }
         // A rewrite changes the blocks, but not the bytes.
-        let is_written = !is_gone && flags.contains(ChangeFlags::CONTENT) && !newer.is_unmodified_since(lin, older.revision())?;
+        let is_written =
+            !is_gone && flags.contains(ChangeFlags::CONTENT) && !newer.is_unmodified_since(lin, older.revision())?;
         if is_written { compare(lin, lin) } else { Ok(()) }
     })?;
     let mut removed = by_directory(removed);

@@ -199,6 +199,7 @@ const RULES: &[Rule] = &[
     rule("/holdfast.v1.Placement/SetLabels", Access::Admin),
     rule("/holdfast.v1.Placement/SetRule", Access::Admin),
     rule("/holdfast.v1.Placement/UnsetRule", Access::Admin),
+    rule("/holdfast.v1.Placement/Defragment", Access::Admin),
     rule("/holdfast.v1.Placement/ListRules", Access::Viewer),
     rule("/holdfast.v1.Placement/Explain", Access::Viewer),
     rule("/holdfast.v1.Placement/ChoosePools", Access::Client),

@@ -434,6 +434,9 @@ impl FilePage {
         if !is_recovering && due.iter().any(|block| block.policy.needs_backup()) && !backed_up.contains(view, lin)? {
             due.retain(|block| !block.policy.needs_backup());
         }
+        if !due.is_empty() && view.awaits_defragmentation(lin)? {
+            return Ok(Self { has_uncoded, revisit: Some(now.plus(RETRY_INTERVAL)), rest, ..Self::default() });
+        }
         let revisit = if due.is_empty() { next_due } else { Some(now) };
         let mut assigned = Vec::new();
         for block in &due {

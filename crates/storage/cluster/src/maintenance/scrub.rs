@@ -159,7 +159,13 @@ mod tests {
 
     use super::*;
 
-    const PACE: Pace = Pace { scrub_period_seconds: 1000, scrub_rate: 1 << 20, repair_rate: 0, compaction_rate: 0 };
+    const PACE: Pace = Pace {
+        scrub_period_seconds: 1000,
+        scrub_rate: 1 << 20,
+        repair_rate: 0,
+        compaction_rate: 0,
+        defragment_after: Duration::ZERO,
+    };
 
     fn scrubbed(bytes: u64, next: Option<u64>) -> ScrubReport {
         let next = next.map(|offset| ScrubCursor { segment: 1, offset });

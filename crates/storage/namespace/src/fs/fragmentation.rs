@@ -150,7 +150,8 @@ impl Transaction<'_> {
             }
         }
         let revision = self.revision();
-        let written = |(offset, Touch { weight, has_tails })| WrittenWindow { lin, offset, weight, has_tails, revision };
+        let written =
+            |(offset, Touch { weight, has_tails })| WrittenWindow { lin, offset, weight, has_tails, revision };
         if let Some(caches) = self.caches() {
             caches.writes.extend(windows.into_iter().map(written));
         }

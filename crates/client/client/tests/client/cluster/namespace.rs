@@ -97,7 +97,7 @@ impl Namespace for Node {
         let extents = extents(file).filter(|extent| extent.end() > offset).map(Into::into).collect();
         let changed = file.changed;
         let size = file.size;
-        Ok(Response::new(v1::ListExtentsResponse { extents, changed, size, ..Default::default() }))
+        Ok(Response::new(v1::ListExtentsResponse { extents, changed, modified: changed, size, ..Default::default() }))
     }
 
     async fn seek_file(

@@ -1,6 +1,8 @@
 //! The `Placement` and `Pools` services: node labels, the placement rules of directories, and their pools.
 
 use cluster::balance::{list_pools, update_pool};
+use cluster::defragment::Defragment;
+use cluster::leases::Holders;
 use cluster::{ClusterError, rules};
 use namespace::{StoreError, View};
 use service::admission::admit_holder;
@@ -60,6 +62,14 @@ impl Placement for AdminService {
         let v1::ExplainRequest { lin, snapshot } = request.into_inner();
         let member = self.daemon.member()?;
         Ok(Response::new(rules::explain(&member.survey, Lin(lin), snapshot.map(SnapshotId)).await?))
+    }
+
+    async fn defragment(&self, request: Request<v1::DefragmentRequest>) -> RpcResult<v1::Job> {
+        let (member, principal, v1::DefragmentRequest { lin, dry_run }) = self.unpack(request)?;
+        let root = Lin(lin);
+        member.state.flush_holders(Holders::Below(root)).await?;
+        let path = member.state.read(move |view| tiering::jobs::path(&view, root)).await?;
+        Ok(Response::new(member.jobs().start(principal, &Defragment { root, path, dry_run }).await?))
     }
 
     async fn choose_pools(&self, request: Request<v1::ChoosePoolsRequest>) -> RpcResult<v1::ChoosePoolsResponse> {

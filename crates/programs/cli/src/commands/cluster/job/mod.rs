@@ -139,6 +139,8 @@ pub async fn wait(name: &JobName, client: &Client, output: &mut Output) -> Resul
     } else if let Some(report) = job.unpack() {
         fs::print_moved(&job, &report, output)
     } else if let Some(report) = job.unpack() {
+        fs::print_defragmented(&job, &report, output)
+    } else if let Some(report) = job.unpack() {
         rollback::print(&job, &report, output)
     } else {
         show(&job, client, output).await

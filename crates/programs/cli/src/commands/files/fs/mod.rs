@@ -3,6 +3,7 @@
 
 pub mod acl;
 mod damaged;
+mod defragment;
 mod destination;
 mod download;
 mod entries;
@@ -20,6 +21,7 @@ use clap::{Args, Subcommand};
 use client::{Client, ClientError, FilePath, LastLink, Session};
 use types::{FileKind, Lin, NewInode, SnapshotId, SnapshotState};
 
+pub use self::defragment::print_defragmented;
 pub use self::tier::print_moved;
 use crate::commands::examples;
 use crate::transfer::Inheritance;
@@ -132,6 +134,12 @@ pub enum Command {
     /// recalls the lease. This command recalls nothing, and so does not follow symbolic links.
     #[command(after_help = examples(&["holdfast fs leases", "holdfast fs leases /projects"]))]
     Leases(in_use::LeasesArguments),
+    /// Merge the extents of overwritten files, and free the dead parts of their blocks
+    ///
+    /// This is rarely needed: the nodes defragment in the background, within a budget for each file. This command exceeds that
+    /// budget, and unshares clones where they are fragmented. It first says what snapshots and the next backup will pay.
+    #[command(after_help = examples(&["holdfast fs defragment --dry-run /vms", "holdfast fs defragment /vms/web.qcow2"]))]
+    Defragment(defragment::Arguments),
     /// Free the replicas of backed-up files; they are then read from the site
     ///
     /// Each block is verified at the site first. The nodes need the site's private key to read it, which this command
@@ -179,6 +187,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
         Command::Open(arguments) => Box::pin(in_use::open(arguments, invocation)).await,
         Command::Locks(arguments) => in_use::locks(arguments, invocation).await,
         Command::Leases(arguments) => in_use::leases(arguments, invocation).await,
+        Command::Defragment(arguments) => Box::pin(defragment::run(arguments, invocation)).await,
         Command::Tier(arguments) => Box::pin(tier::tier(arguments, invocation)).await,
         Command::Recall(arguments) => Box::pin(tier::recall(arguments, invocation)).await,
         Command::Pin(arguments) => tier::set_pin(arguments, true, invocation).await,
