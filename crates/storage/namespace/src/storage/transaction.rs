@@ -10,7 +10,7 @@ use types::{Account, Lin, OperationError, Quantity, Revision, SessionId, Snapsho
 use crate::error::{Result, StoreError};
 use crate::schema::family::Family;
 use crate::schema::keys::{DeadKey, Key, KeyRange, MappingKey};
-use crate::schema::rows::{
+use crate::schema::rows::{self, 
     AccountUsage, BlockExtentRow, LastConsistencyCheck, LastIds, LeaseCounts, Present, ProgressRow, QuotaCounts,
     Stamped, Usage, encode, revision_and_rest, with_revision,
 };
@@ -367,7 +367,7 @@ impl<'a> Transaction<'a> {
 
     fn write(&mut self, family: Family, key: Vec<u8>, value: Option<Vec<u8>>) {
         if family == Family::Snapshot {
-            self.snapshots = None;
+            self.snapshots = self.snapshots.take().and_then(|live| with_snapshot_row(live, &key, value.as_deref()));
             self.changes_snapshots = true;
         }
         if family == Family::Pool {
@@ -376,6 +376,19 @@ impl<'a> Transaction<'a> {
         self.bytes = self.bytes.saturating_add(key.len() + value.as_ref().map_or(0, Vec::len));
         self.overlay.write(family, key, value);
     }
+}
+
+/// Returns the live snapshots after a write to the row of one. Returns `None` if they must be read again.
+fn with_snapshot_row(mut live: Vec<SnapshotId>, key: &[u8], value: Option<&[u8]>) -> Option<Vec<SnapshotId>> {
+    let id = SnapshotId::decode(key)?;
+    let row = value.map(rows::decode::<rows::SnapshotRow>).transpose().ok()?;
+    let is_live = row.is_some_and(|row| row.snapshot.state == types::SnapshotState::Live);
+    match live.binary_search(&id) {
+        Ok(index) if !is_live => _ = live.remove(index),
+        Err(index) if is_live => live.insert(index, id),
+        Ok(_) | Err(_) => {}
+    }
+    Some(live)
 }
 
 /// All effects of a transaction. Dropping them leaves the database as it was.
