@@ -5,15 +5,16 @@
 use std::time::Duration;
 
 use control::Task;
-use namespace::View;
 use runtime::Clock;
-use types::{Change, JobOperation, LeaseOperation, Operation, Outcome, QuotaOperation, SnapshotId, SnapshotState};
+use types::{Change, JobOperation, LeaseOperation, Operation, Outcome, QuotaOperation};
 
 use crate::{ClusterError, ReplicatedState, Result};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Small, because each step delays the client operations that follow it in the log.
 const ROWS_PER_STEP: u32 = 1000;
+/// Deleted snapshots that need only one operation each are finished together, because the next step reads all snapshots again.
+const SNAPSHOTS_PER_STEP: usize = 128;
 /// Operations per interval for deferred cleanup, which is never urgent.
 const CLEANUP_STEPS: usize = 16;
 
@@ -59,12 +60,13 @@ impl Housekeeper {
     }
 
     async fn delete_snapshot_rows(&self) -> Result<bool> {
-        let Some(snapshot) = self.state.read_local(oldest_deleted_snapshot).await? else { return Ok(false) };
-        let step = Change::DropStep { snapshot, rows_max: ROWS_PER_STEP };
-        if let Outcome::Remaining(0) = self.state.propose(Operation::Change(step)).await? {
+        let deleted = self.state.read_local(|view| view.deleted_snapshots(SNAPSHOTS_PER_STEP)).await?;
+        for &snapshot in &deleted {
+            let step = Change::DropStep { snapshot, rows_max: ROWS_PER_STEP };
+            let Outcome::Remaining(0) = self.state.propose(Operation::Change(step)).await? else { break };
             tracing::info!(%snapshot, "finished deleting snapshot");
         }
-        Ok(true)
+        Ok(!deleted.is_empty())
     }
 
     async fn delete_job_objects(&self) -> Result<bool> {
@@ -133,11 +135,6 @@ where
         step().await?;
     }
     Ok(())
-}
-
-fn oldest_deleted_snapshot(view: View) -> Result<Option<SnapshotId>> {
-    let deleted = view.snapshots()?.into_iter().filter(|snapshot| snapshot.state == SnapshotState::Deleting);
-    Ok(deleted.map(|snapshot| snapshot.id).min())
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@
 mod change_index;
 mod final_permissions;
 pub mod pins;
+mod table;
 
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ use types::{
     SnapshotState, Timestamp, UseKind,
 };
 
+pub use self::table::SnapshotTable;
 use crate::error::{Failure, Result, in_use, no_record, out_of_range, record_exists};
 use crate::fs::standby;
 use crate::schema::family::Family;
@@ -237,9 +239,7 @@ fn modify(tx: &mut Transaction<'_>, id: SnapshotId, change: impl FnOnce(&mut Sna
 
 /// Reads the live snapshots, oldest first (at most 10,000).
 pub fn live_ids(rows: &dyn Rows) -> Result<Vec<SnapshotId>> {
-    let snapshots = rows.all::<Snapshots>();
-    let live = snapshots.filter(|row| row.as_ref().map_or(true, |(_, row)| row.snapshot.state == SnapshotState::Live));
-    live.map(|row| row.map(|(id, _)| id)).collect()
+    Ok(SnapshotTable::of(rows)?.live.clone())
 }
 
 fn existing(tx: &Transaction<'_>, id: SnapshotId) -> Result<SnapshotRow, Failure> {

@@ -18,7 +18,7 @@ use crate::error::{Result, StoreError};
 use crate::schema::family::Family;
 use crate::schema::keys::KeyRange;
 use crate::storage::read_ahead::{Loaded, ReadAhead};
-use crate::storage::record_cache::RecordCache;
+use crate::storage::record_cache::{Outdated, RecordCache};
 use crate::storage::shared_caches::{DigestCache, SharedCaches};
 
 /// Memtable size per family. With `atomic_flush`, one full memtable flushes all families.
@@ -75,6 +75,11 @@ pub trait Rows {
     fn caches(&self) -> Option<&SharedCaches> {
         None
     }
+
+    /// Returns the cache for the rows of the file system's snapshots, if these rows cannot change.
+    fn snapshot_cache(&self) -> Option<&RecordCache> {
+        None
+    }
 }
 
 /// Iteration order.
@@ -105,6 +110,8 @@ pub struct Database {
     pub caches: SharedCaches,
     /// The cache for new snapshots. `None` while a batch that may change records is being written.
     records: Mutex<Option<Arc<RecordCache>>>,
+    /// Like `records`, for the rows of the file system's snapshots.
+    snapshots: Mutex<Option<Arc<RecordCache>>>,
     /// The first error that showed a file to be damaged.
     pub damage: OnceLock<String>,
 }
@@ -166,8 +173,8 @@ impl Database {
     fn new(db: DB, cache: Cache) -> Self {
         let rows_read = Family::ALL.map(|_| AtomicU64::new(0));
         let caches = SharedCaches::default();
-        let records = Mutex::new(Some(Arc::default()));
-        Self { db, cache, rows_read, lookups: AtomicU64::new(0), caches, records, damage: OnceLock::new() }
+        let [records, snapshots] = [(); 2].map(|()| Mutex::new(Some(Arc::default())));
+        Self { db, cache, rows_read, lookups: AtomicU64::new(0), caches, records, snapshots, damage: OnceLock::new() }
     }
 
     pub fn resize_cache(&self, bytes: usize) {
@@ -192,17 +199,18 @@ impl Database {
     /// Writes a batch without the RocksDB WAL; the Raft log serves as the WAL
     /// (docs/protocols/storage-cluster.md#write-ahead-log).
     pub fn write(&self, batch: WriteBatch) -> Result<()> {
-        *self.records.lock() = None;
-        self.write_without_records(batch)?;
-        *self.records.lock() = Some(Arc::default());
-        Ok(())
+        self.write_outdating(batch, Outdated { records: true, snapshots: true })
     }
 
-    /// Like [`Self::write`], for a batch that changes no record. The cached records stay valid.
-    pub fn write_without_records(&self, batch: WriteBatch) -> Result<()> {
+    /// Like [`Self::write`], but keeps the caches whose rows the batch does not change.
+    pub fn write_outdating(&self, batch: WriteBatch, outdated: Outdated) -> Result<()> {
+        let caches = || [outdated.records.then_some(&self.records), outdated.snapshots.then_some(&self.snapshots)];
+        caches().into_iter().flatten().for_each(|cache| *cache.lock() = None);
         let mut options = WriteOptions::default();
         options.disable_wal(true);
-        self.db.write_opt(batch, &options).map_err(|cause| self.error("writing a batch", cause))
+        self.db.write_opt(batch, &options).map_err(|cause| self.error("writing a batch", cause))?;
+        caches().into_iter().flatten().for_each(|cache| *cache.lock() = Some(Arc::default()));
+        Ok(())
     }
 
     /// Writes one row, outside of any transaction.
@@ -352,19 +360,22 @@ pub struct DbSnapshot {
     snapshot: Arc<OwnedSnapshot>,
     ahead: ReadAhead,
     pub records: Arc<RecordCache>,
+    snapshots: Arc<RecordCache>,
 }
 
 impl DbSnapshot {
     pub fn new(database: &Arc<Database>) -> Self {
         // The lock keeps a write of records from starting before the snapshot exists.
         let records = database.records.lock();
+        let snapshots = database.snapshots.lock();
         let snapshot = Arc::new(OwnedSnapshot::new(Arc::clone(database), |database| database.db.snapshot()));
-        Self { snapshot, ahead: ReadAhead::default(), records: records.clone().unwrap_or_default() }
+        let [records, snapshots] = [&records, &snapshots].map(|cache| Option::clone(cache).unwrap_or_default());
+        Self { snapshot, ahead: ReadAhead::default(), records, snapshots }
     }
 
     /// Returns the same snapshot, with read-ahead for these inodes.
     pub fn with_read_ahead(&self, lins: Vec<Lin>) -> Self {
-        Self { snapshot: Arc::clone(&self.snapshot), ahead: ReadAhead::new(lins), records: Arc::clone(&self.records) }
+        Self { snapshot: Arc::clone(&self.snapshot), ahead: ReadAhead::new(lins), records: Arc::clone(&self.records), snapshots: Arc::clone(&self.snapshots) }
     }
 
     /// See [`ReadAhead::run_of`].
@@ -441,6 +452,10 @@ impl Rows for DbSnapshot {
 
     fn caches(&self) -> Option<&SharedCaches> {
         self.snapshot.borrow_owner().caches()
+    }
+
+    fn snapshot_cache(&self) -> Option<&RecordCache> {
+        Some(&self.snapshots)
     }
 }
 

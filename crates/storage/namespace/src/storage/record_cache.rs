@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 
 use crate::schema::family::Family;
 
-/// The families that hold records. Nothing else may be cached.
+/// The families that hold records. Nothing else may be cached with them.
 pub const RECORD_FAMILIES: &[Family] =
     &[Family::Node, Family::Pg, Family::Pool, Family::Site, Family::Policy, Family::SnapshotSchedule, Family::Record];
 /// Maximum cached names of one type, which clients choose. On overflow they are all dropped.
@@ -16,7 +16,15 @@ const NAMES_MAX: usize = 1024;
 
 type ByName = BTreeMap<String, Box<dyn Any + Send>>;
 
-/// Shared by all snapshots of the database between two batches that write records.
+/// The caches whose rows a batch may write. The file system's snapshots have their own, because there can be thousands,
+/// and they change less often than records.
+#[derive(Clone, Copy)]
+pub struct Outdated {
+    pub records: bool,
+    pub snapshots: bool,
+}
+
+/// Shared by all snapshots of the database between two batches that write its rows.
 #[derive(Default)]
 pub struct RecordCache(Mutex<BTreeMap<TypeId, ByName>>);
 

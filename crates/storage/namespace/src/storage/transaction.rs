@@ -24,7 +24,7 @@ use crate::storage::history::history_key;
 use crate::storage::meta::{CONSISTENCY_CHECK_KEY, PROGRESS_KEY};
 use crate::storage::overlay::Overlay;
 use crate::storage::read::{Read as _, count};
-use crate::storage::record_cache::RECORD_FAMILIES;
+use crate::storage::record_cache::{Outdated, RECORD_FAMILIES};
 use crate::storage::shared_caches::SharedCaches;
 
 /// Bytes written after which the batch closes at the end of the entry. Small requests can write a lot: `chmod` rewrites
@@ -256,9 +256,12 @@ impl<'a> Transaction<'a> {
         }
         self.overlay.write(Family::Meta, PROGRESS_KEY.to_vec(), Some(encode(&self.progress)));
         let Self { progress, snapshots, sessions, event_cache, last_results, overlay, .. } = self;
-        let may_change_records = RECORD_FAMILIES.iter().any(|family| overlay.may_write(*family));
+        let outdated = Outdated {
+            records: RECORD_FAMILIES.iter().any(|family| overlay.may_write(*family)),
+            snapshots: overlay.may_write(Family::Snapshot),
+        };
         let (cache, batch) = overlay.into_batch();
-        let writes = Writes { batch, may_change_records };
+        let writes = Writes { batch, outdated };
         (ApplyState { progress, snapshots, sessions, cache, event_cache, last_results }, writes)
     }
 
@@ -394,7 +397,7 @@ fn with_snapshot_row(mut live: Vec<SnapshotId>, key: &[u8], value: Option<&[u8]>
 /// All effects of a transaction. Dropping them leaves the database as it was.
 pub struct Writes {
     batch: WriteBatch,
-    may_change_records: bool,
+    outdated: Outdated,
 }
 
 impl Writes {
@@ -403,7 +406,7 @@ impl Writes {
     }
 
     pub fn write(self, database: &Database) -> Result<()> {
-        if self.may_change_records { database.write(self.batch) } else { database.write_without_records(self.batch) }
+        database.write_outdating(self.batch, self.outdated)
     }
 }
 

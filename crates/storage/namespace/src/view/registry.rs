@@ -8,7 +8,7 @@ use types::problem::Span;
 use types::{
     Distances, Job, JobId, JobPhase, Labels, Node, NodeId, ObjectReport, OperationError, PgId, PlacementGroup, Policy,
     PolicyId, PolicyTarget, Pool, PoolId, Record, RecordKind, RoundTrips, SessionId, Site, SiteId, Snapshot,
-    SnapshotId, TargetId, Timestamp,
+    SnapshotId, SnapshotState, TargetId, Timestamp,
 };
 
 use super::View;
@@ -286,20 +286,39 @@ impl View {
 
     /// Returns all snapshots, including those being deleted, oldest first.
     pub fn snapshots(&self) -> Result<Vec<Snapshot>> {
-        Ok(self.all::<Snapshots>()?.into_iter().map(|row| row.at(&self.progress.time)).collect())
+        Ok(self.snapshot_table()?.rows.iter().map(|row| row.clone().at(&self.progress.time)).collect())
+    }
+
+    /// Returns the snapshots that clients may read, oldest first and without the ends of their locks. The cost does not
+    /// depend on their number, except in the first call after one has changed.
+    pub fn visible_snapshots(&self) -> Result<Arc<[Snapshot]>> {
+        Ok(Arc::clone(&self.snapshot_table()?.visible))
+    }
+
+    /// Returns up to `limit` snapshots that are being deleted, oldest first.
+    pub fn deleted_snapshots(&self, limit: usize) -> Result<Vec<SnapshotId>> {
+        let table = self.snapshot_table()?;
+        let deleted = table.rows.iter().filter(|row| row.snapshot.state == SnapshotState::Deleting);
+        Ok(deleted.map(|row| row.snapshot.id).take(limit).collect())
+    }
+
+    pub(super) fn snapshot_table(&self) -> Result<Arc<snapshot::SnapshotTable>> {
+        snapshot::SnapshotTable::of(&*self.rows)
     }
 
     /// Returns the measured time until the next snapshot lock ends, from the last `CountTime` operation.
     pub fn next_lock_end(&self) -> Result<Option<Duration>> {
         let time = &self.progress.time;
-        let locked = self.all::<Snapshots>()?.into_iter().filter(|row| row.is_locked(time));
+        let table = self.snapshot_table()?;
+        let locked = table.rows.iter().filter(|row| row.is_locked(time));
         Ok(locked.map(|row| row.lock_end.saturating_sub(time.measured)).min())
     }
 
     /// Returns a snapshot that was released while it was locked, and can be deleted now.
     pub fn snapshot_due_for_deletion(&self) -> Result<Option<SnapshotId>> {
         let pinned = self.pin_counts()?;
-        let due = self.all::<Snapshots>()?.into_iter().filter(|row| snapshot::is_due(row, &self.progress.time));
+        let table = self.snapshot_table()?;
+        let due = table.rows.iter().filter(|row| snapshot::is_due(row, &self.progress.time));
         Ok(due.map(|row| row.snapshot.id).find(|id| !pinned.contains_key(id)))
     }
 

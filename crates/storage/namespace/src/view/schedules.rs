@@ -41,10 +41,10 @@ impl View {
 
     /// Returns the snapshots that a schedule still retains, newest first.
     pub fn scheduled_snapshots(&self, schedule: ScheduleId) -> Result<Vec<Snapshot>> {
-        let is_retained = |row: &SnapshotRow| {
+        let is_retained = |row: &&SnapshotRow| {
             row.schedule == Some(schedule) && !row.is_released && row.snapshot.state == SnapshotState::Live
         };
-        Ok(self.all::<Snapshots>()?.into_iter().rev().filter(is_retained).map(|row| row.snapshot).collect())
+        Ok(self.snapshot_table()?.rows.iter().rev().filter(is_retained).map(|row| row.snapshot.clone()).collect())
     }
 
     /// Returns a snapshot's date for retention, and how it came about.
