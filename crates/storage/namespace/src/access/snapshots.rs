@@ -5,15 +5,16 @@
 //! The same goes for the directories above it. A file in a recycle bin counts as removed, since the bin is private.
 
 use types::{
-    Acl, Attributes, Export, FileKind, Lin, Name, OperationError, Revision, SnapshotId, SnapshotState, Subject,
+    Acl, Attributes, Export, FileKind, Lin, Name, OperationError, Revision, Subject,
 };
 
 use super::{DIRECTORIES_MAX, Guard, Need, Protected};
 use crate::error::{Failure, unless_rejected};
 use crate::fs::standby;
-use crate::schema::keys::{EntryKey, KeyRange};
-use crate::schema::tables::{Inodes, Snapshots};
-use crate::storage::{Read as _, ReadPoint, tree, version};
+use crate::schema::keys::EntryKey;
+use crate::schema::tables::Inodes;
+use crate::snapshot::SnapshotTable;
+use crate::storage::{ReadPoint, tree, version};
 
 /// A component of a path whose inode no longer exists.
 struct Removed {
@@ -111,20 +112,21 @@ impl Guard<'_> {
         Err(OperationError::NoInode { lin }.into())
     }
 
-    /// Returns the last of the consecutive snapshots, from this one on, in which an inode has a name.
+    /// Returns the last snapshot, from this one on, in which an inode has a name. It is found by bisection, so for a file that
+    /// has returned from a recycle bin it is the last before any one of its removals.
     fn newest_snapshot_with(&self, lin: Lin) -> Result<ReadPoint, Failure> {
         let mut newest = self.point;
         let ReadPoint::At(revision) = newest else { return Ok(newest) };
-        for row in self.rows.rows::<Snapshots>(KeyRange::all().after(&SnapshotId(revision.0))) {
-            let snapshot = row?.1.snapshot;
-            if snapshot.state != SnapshotState::Live {
-                continue;
+        let table = SnapshotTable::of(self.rows)?;
+        let mut unknown = table.live.split_at(table.live.partition_point(|id| id.0 <= revision.0)).1;
+        while let (earlier, [middle, later @ ..]) = unknown.split_at(unknown.len() / 2) {
+            let point = ReadPoint::At(Revision(middle.0));
+            if self.is_linked(lin, point)? {
+                newest = point;
+                unknown = later;
+            } else {
+                unknown = earlier;
             }
-            let point = ReadPoint::At(snapshot.revision);
-            if !self.is_linked(lin, point)? {
-                break;
-            }
-            newest = point;
         }
         Ok(newest)
     }
