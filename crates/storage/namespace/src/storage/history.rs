@@ -7,21 +7,25 @@
 //! if any.
 
 use std::cmp::Ordering;
-use std::iter::Peekable;
+use std::iter::{self, Peekable};
+use std::marker::PhantomData;
 
 use types::Revision;
 
 use crate::error::{Result, StoreError};
 use crate::schema::family::Family;
-use crate::schema::keys::{Key, KeyRange};
+use crate::schema::keys::{Key, KeyRange, next_key};
 use crate::schema::rows::{Stamped, revision_and_rest};
 use crate::schema::tables::{Table, Versioned};
-use crate::storage::database::{Direction, Pair, Rows};
+use crate::storage::database::{Direction, Pair, Pairs, Rows};
 use crate::storage::read::{Read as _, decode_key, decode_row};
 
 /// The families that hold dead rows. Tombstones of removed LINs are in the change index instead.
 pub const HISTORIES: [Family; 5] =
     [Family::InodeHistory, Family::DentryHistory, Family::LinkHistory, Family::ExtentHistory, Family::XattrHistory];
+
+/// Scanning this many versions of a key costs about as much as the two seeks that skip the others.
+const VERSIONS_SCANNED_MAX: usize = 16;
 
 /// The version of the file system to read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,7 +77,8 @@ fn visible<T: Versioned>(scanned: Scanned<T>) -> Option<Keyed<T>> {
     scanned.map(|(key, version)| version.map(|version| (key, version))).transpose()
 }
 
-/// Iterates over all rows in a range, visible or not, so that callers can bound their work.
+/// Iterates over the rows in a range, visible or not, so that callers can bound their work. It skips invisible versions of a
+/// key that has many.
 pub fn scan_versions<'a, T: Versioned + 'a>(
     rows: &'a dyn Rows,
     point: ReadPoint,
@@ -82,8 +87,73 @@ pub fn scan_versions<'a, T: Versioned + 'a>(
 ) -> Box<dyn Iterator<Item = Scanned<T>> + 'a> {
     let head = rows.walk(T::FAMILY, range.clone(), direction).map(move |pair| head_version::<T>(pair, point));
     let ReadPoint::At(at) = point else { return Box::new(head.map(keyed::<T>)) };
-    let old = rows.walk(T::HISTORY, range, direction).map(move |pair| old_version::<T>(pair, at));
+    let old = OldVersions::<T>::new(rows, at, range, direction);
     Box::new(Merge { head: head.peekable(), old: old.peekable(), direction }.map(keyed::<T>))
+}
+
+/// The history rows of a range. After a few versions of one key, it seeks the only one that can be visible, so the cost of a
+/// read does not grow with the number of snapshots.
+struct OldVersions<'a, T> {
+    rows: &'a dyn Rows,
+    at: Revision,
+    range: KeyRange,
+    direction: Direction,
+    pairs: Pairs<'a>,
+    /// The head key of the last row, and how many of its versions have been read.
+    key: Vec<u8>,
+    versions: usize,
+    table: PhantomData<T>,
+}
+
+impl<'a, T: Versioned> OldVersions<'a, T> {
+    fn new(rows: &'a dyn Rows, at: Revision, range: KeyRange, direction: Direction) -> Self {
+        let pairs = rows.walk(T::HISTORY, range.clone(), direction);
+        Self { rows, at, range, direction, pairs, key: Vec::new(), versions: 0, table: PhantomData }
+    }
+
+    fn version(&mut self, pair: Result<Pair>) -> Stored<T> {
+        let pair = pair?;
+        let (key, _) = split_history_key::<T>(&pair.0)?;
+        if key != self.key {
+            key.clone_into(&mut self.key);
+            self.versions = 0;
+        }
+        self.versions += 1;
+        if self.versions <= VERSIONS_SCANNED_MAX { old_version::<T>(Ok(pair), self.at) } else { self.seek(pair.0) }
+    }
+
+    /// Returns the newest version that was born in time, among that at `reached` and the unread ones. Continues with the next key.
+    fn seek(&mut self, reached: Vec<u8>) -> Stored<T> {
+        let too_new = history_key(&self.key, self.at.next());
+        let (candidates, rest) = match self.direction {
+            Direction::Forward => {
+                let start = next_key(&history_key(&self.key, Revision(u64::MAX)));
+                (KeyRange { start: reached, end: Some(too_new) }, KeyRange { start, end: self.range.end.clone() })
+            }
+            Direction::Reverse => (
+                KeyRange { start: self.key.clone(), end: Some(too_new.min(next_key(&reached))) },
+                KeyRange { start: self.range.start.clone(), end: Some(self.key.clone()) },
+            ),
+        };
+        let rows = self.rows;
+        let walk = |range: KeyRange, direction| -> Pairs<'a> {
+            if range.is_empty() { Box::new(iter::empty()) } else { rows.walk(T::HISTORY, range, direction) }
+        };
+        self.pairs = walk(rest, self.direction);
+        match walk(candidates, Direction::Reverse).next() {
+            Some(pair) => old_version::<T>(pair, self.at),
+            None => Ok((self.key.clone(), None)),
+        }
+    }
+}
+
+impl<T: Versioned> Iterator for OldVersions<'_, T> {
+    type Item = Stored<T>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let pair = self.pairs.next()?;
+        Some(self.version(pair))
+    }
 }
 
 /// An encoded head key, with its version if that is visible.
