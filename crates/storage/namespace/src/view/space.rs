@@ -5,6 +5,7 @@
 //! at its first use, which needs no memory of the blocks seen.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use types::{PgId, Revision, SnapshotId};
 
@@ -12,7 +13,7 @@ use super::View;
 use crate::blocks::mappings::{Use, decoded, uses};
 use crate::error::Result;
 use crate::fs::truncate::Truncations;
-use crate::schema::keys::{KeyRange, next_key};
+use crate::schema::keys::{KeyRange, MappingKey, next_key};
 use crate::schema::rows::FreedRow;
 use crate::schema::tables::{Deadlist, Extents, Freed, Orphans, Pgs, References, Table as _, Versioned as _};
 use crate::snapshot::live_ids;
@@ -20,6 +21,8 @@ use crate::storage::{Read as _, Rows as _, decode_row};
 
 /// The seeks that judge one extent cost about as much as reading this many rows.
 const ROWS_PER_EXTENT: usize = 10;
+/// The extents that a step keeps in memory: a few versions for each snapshot that can exist.
+const NEIGHBOURS_MAX: usize = 50_000;
 
 /// Blocks with local replicas that no live file uses, in bytes before compression and replication.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -75,13 +78,24 @@ struct Step<'a> {
     snapshots: Vec<SnapshotId>,
     bases: BTreeSet<SnapshotId>,
     rows_left: usize,
+    neighbours: Option<Neighbours>,
+}
+
+/// The extents in the key range of the last extent's block. A range that is overwritten before each snapshot has a version
+/// for each, and they share one scan.
+struct Neighbours {
+    range: KeyRange,
+    /// How many consecutive extents have had this range.
+    repeats: usize,
+    /// `None` before the second of them, and if there are too many.
+    uses: Option<BTreeMap<MappingKey, Rc<Vec<Use>>>>,
 }
 
 impl View {
     /// Advances a walk by about `rows` rows.
     pub fn advance_space_walk(&self, walk: &mut SpaceWalk, rows: usize) -> Result<()> {
         let snapshots = live_ids(&*self.rows)?;
-        let mut step = Step { view: self, walk, snapshots, bases: self.base_snapshots()?, rows_left: rows };
+        let mut step = Step { view: self, walk, snapshots, bases: self.base_snapshots()?, rows_left: rows, neighbours: None };
         while step.rows_left > 0 {
             let next = match step.walk.stage {
                 Stage::History => step.count_extents(Extents::HISTORY, KeyRange::all()).map(|()| Stage::Orphans)?,
@@ -116,7 +130,7 @@ impl View {
     }
 }
 
-impl Step<'_> {
+impl<'a> Step<'a> {
     const fn charge(&mut self, rows: usize) {
         self.rows_left = self.rows_left.saturating_sub(rows);
     }
@@ -162,6 +176,7 @@ impl Step<'_> {
     /// Returns snapshots that see the block of `extent`: all of them, or enough to show that there are several and that one is
     /// not a base. Returns `None` if a live file uses the block, or if `extent` is not its first use.
     fn holders(&mut self, extent: &Use) -> Result<Option<BTreeSet<SnapshotId>>> {
+        self.read_neighbours(extent.mapping.range(extent.row.block_length))?;
         let rows = &*self.view.rows;
         let references = rows.rows_of::<References>(extent.row.block);
         let mut references = references.map(|row| row.map(|(mapping, _)| mapping)).peekable();
@@ -169,7 +184,7 @@ impl Step<'_> {
         let mut holders = None;
         for mapping in references.chain(sole) {
             let mapping = mapping?;
-            for found in uses(rows, mapping.range(extent.row.block_length)) {
+            for found in self.candidates(mapping, extent.row.block_length) {
                 let found = found?;
                 self.charge(1);
                 if found.mapping != mapping {
@@ -185,6 +200,35 @@ impl Step<'_> {
             }
         }
         Ok(holders)
+    }
+
+    /// Notes the key range of the next extent's block, and reads it if the previous extent had the same.
+    fn read_neighbours(&mut self, range: KeyRange) -> Result<()> {
+        let same = self.neighbours.take().filter(|known| known.range == range);
+        let mut neighbours = same.unwrap_or(Neighbours { range, repeats: 0, uses: None });
+        neighbours.repeats += 1;
+        if neighbours.repeats == 2 {
+            let all = uses(&*self.view.rows, neighbours.range.clone());
+            let all = all.take(NEIGHBOURS_MAX + 1).collect::<Result<Vec<_>>>()?;
+            self.charge(all.len());
+            if all.len() <= NEIGHBOURS_MAX {
+                let by_mapping = neighbours.uses.insert(BTreeMap::new());
+                all.into_iter().for_each(|found| Rc::make_mut(by_mapping.entry(found.mapping).or_default()).push(found));
+            }
+        }
+        self.neighbours = Some(neighbours);
+        Ok(())
+    }
+
+    /// Returns the extents that use a mapping, possibly among others: first those of the head, then those of the history.
+    fn candidates(&self, mapping: MappingKey, block_length: u32) -> Box<dyn Iterator<Item = Result<Use>> + 'a> {
+        let range = mapping.range(block_length);
+        let neighbours = self.neighbours.as_ref().filter(|known| known.range == range);
+        let view = self.view;
+        match neighbours.and_then(|known| known.uses.as_ref()?.get(&mapping)).cloned() {
+            Some(known) => Box::new((0..known.len()).filter_map(move |index| known.get(index).cloned().map(Ok))),
+            None => Box::new(uses(&*view.rows, range)),
+        }
     }
 
     fn death(&self, extent: &Use) -> Result<Option<Revision>> {
