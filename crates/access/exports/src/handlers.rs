@@ -13,7 +13,7 @@ use tonic::{Request, Response};
 use types::problem::{Remedy, Span};
 use types::{
     Action, Condition, ConditionFault, Directory, Errno, ErrorKind, Export, FileKind, Grant, Lin, Network, NewInode,
-    OperationError, Permissions, Principal, Record as _, RecordUpdate, Revision, Snapshot, Stored, Subject, text,
+    OperationError, Permissions, Principal, Record as _, RecordUpdate, Revision, Stored, Subject, text,
 };
 use wire::v1::exports_server::Exports;
 use wire::{EXPORT_HEADER, ErrorCode, Failure, InvalidMessage, Page, RpcResult, invalid_setting, refused_setting, v1};
@@ -167,14 +167,17 @@ impl Exports for ExportsService {
     async fn visible_snapshots(
         &self,
         request: Request<v1::VisibleSnapshotsRequest>,
-    ) -> RpcResult<v1::ListSnapshotsResponse> {
+    ) -> RpcResult<v1::VisibleSnapshotsResponse> {
         let context = self.0.context()?;
         if admit(&context.files, &request).await?.export.is_some_and(|export| export.no_snapshots) {
-            return Ok(Response::new(v1::ListSnapshotsResponse::default()));
+            return Ok(Response::new(v1::VisibleSnapshotsResponse::default()));
         }
-        let snapshots = context.state.read(|view| view.snapshots()).await?;
-        let snapshots = snapshots.into_iter().filter(Snapshot::is_visible).map(Into::into).collect();
-        Ok(Response::new(v1::ListSnapshotsResponse { snapshots, next_page_token: String::new() }))
+        let v1::VisibleSnapshotsRequest { known_count, known_newest } = request.into_inner();
+        let visible = context.state.read(|view| view.visible_snapshots()).await?;
+        let is_known =
+            visible.len() as u64 == known_count && visible.last().is_some_and(|newest| newest.id.0 == known_newest);
+        let snapshots = if is_known { Vec::new() } else { visible.iter().cloned().map(Into::into).collect() };
+        Ok(Response::new(v1::VisibleSnapshotsResponse { snapshots, is_known }))
     }
 }
 

@@ -1,7 +1,7 @@
-//! Directory listings, including the virtual `.snapshot` directory.
+//! Directory listings.
 
 use rustix::io::Errno;
-use types::{Attributes, FileKind, LeaseMode, Lin, Name, Permissions, Snapshot, SnapshotId};
+use types::{Attributes, FileKind, LeaseMode, Lin, Name, Permissions};
 
 use crate::cache::Stamp;
 use crate::lease::tree::{Entry, Listed};
@@ -49,7 +49,7 @@ pub struct DirectoryEntry {
     /// The attributes when the page was read; [`Vfs::stat_entry`] returns current ones.
     pub attributes: Attributes,
     /// When the attributes were requested; `None` if they came from a cache.
-    stamp: Option<Stamp>,
+    pub(crate) stamp: Option<Stamp>,
 }
 
 impl DirectoryReader {
@@ -83,7 +83,11 @@ impl DirectoryReader {
     }
 
     /// Arranges to resume at `position` if the directory may have changed, so that removed names are not returned.
+    /// A page of `.snapshot` is kept, because each of its entries has cost a request.
     fn discard_stale_page(&mut self, vfs: &Vfs, position: usize) {
+        if self.node.view == View::SnapshotList {
+            return;
+        }
         let Some(page) = self.page.take_if(|page| !vfs.attributes.is_fresh(self.node.lin, page.stamp)) else { return };
         let previous = position.checked_sub(page.position + 1).and_then(|index| page.entries.get(index));
         if let Some(previous) = previous {
@@ -129,7 +133,7 @@ impl Vfs {
         }
     }
 
-    /// Returns up to `limit` entries that follow a name, and whether there are more. `.snapshot` is returned whole.
+    /// Returns up to `limit` entries that follow a name, and whether there are more.
     /// A real entry of that name is listed as `.snapshot (stored)`, or left out if that would break the order of the names.
     ///
     /// # Errors
@@ -137,7 +141,7 @@ impl Vfs {
     #[runtime::boxed]
     pub async fn list(&self, directory: Node, after: Option<&Name>, limit: u32) -> Result<Listing> {
         if directory.view == View::SnapshotList {
-            return Ok((self.list_snapshots(directory.lin, after).await?, false));
+            return Box::pin(self.list_snapshots(directory.lin, after, limit as usize)).await;
         }
         let mut after = after.cloned();
         loop {
@@ -252,52 +256,5 @@ impl Vfs {
         for entry in entries {
             self.remember(entry.node, &entry.attributes, sent);
         }
-    }
-
-    /// Lists the snapshots in which a directory exists, sorted by name.
-    async fn list_snapshots(&self, directory: Lin, after: Option<&Name>) -> Result<Vec<DirectoryEntry>> {
-        let mut entries = Vec::new();
-        for snapshot in self.live_snapshots().await? {
-            let Some(name) = Name::new(snapshot.name).ok().filter(|name| Some(name) > after) else { continue };
-            match self.enter_snapshot(directory, snapshot.id).await {
-                Ok(Stat { node, attributes, .. }) => {
-                    entries.push(DirectoryEntry { name, node, attributes, stamp: None })
-                }
-                Err(error) if error.0 == Errno::NOENT => {}
-                Err(error) => return Err(error),
-            }
-        }
-        entries.sort_by(|one, other| one.name.cmp(&other.name));
-        Ok(entries)
-    }
-
-    pub(crate) async fn lookup_snapshot(&self, directory: Lin, name: &Name) -> Result<Stat> {
-        let snapshot = self.live_snapshots().await?.find(|snapshot| snapshot.name.as_bytes() == name.as_bytes());
-        self.enter_snapshot(directory, snapshot.ok_or(Errno::NOENT)?.id).await
-    }
-
-    /// Returns a directory as it is in a snapshot, or `ENOENT` if it was not in the requester's export then.
-    async fn enter_snapshot(&self, directory: Lin, snapshot: SnapshotId) -> Result<Stat> {
-        let node = Node { lin: directory, view: View::Snapshot(snapshot) };
-        // The cache may hold what a request for another user or export has found.
-        let is_confined = Requester::confining().is_some();
-        let attributes = if is_confined { self.current_attributes(node).await } else { self.attributes(node).await };
-        match attributes {
-            Err(error) if error.0 == Errno::STALE => Err(Errno::NOENT.into()),
-            attributes => self.stat_of(node, attributes?).await,
-        }
-    }
-
-    async fn live_snapshots(&self) -> Result<impl Iterator<Item = Snapshot> + use<>> {
-        let mut snapshots = self.client.visible_snapshots().await?;
-        if let Some(rename) = self.rename_snapshots.get() {
-            rename(&mut snapshots);
-        }
-        Ok(snapshots.into_iter())
-    }
-
-    /// Lets a function choose the names in `.snapshot`, which must be distinct. Only the first call has an effect.
-    pub fn rename_snapshots(&self, rename: fn(&mut [Snapshot])) {
-        self.rename_snapshots.get_or_init(|| rename);
     }
 }

@@ -36,6 +36,7 @@ mod node;
 mod program;
 mod server;
 mod session;
+mod snapshots;
 mod windows_acl;
 mod xattr;
 
@@ -80,6 +81,7 @@ use crate::lease::Local;
 use crate::lease::client_caches::ClientCaches;
 use crate::log::Signals;
 use crate::session::Sessions;
+use crate::snapshots::SnapshotNames;
 use crate::xattr::ListedFiles;
 
 /// One client's view of the file system. With the default of [`client::Options::buffer_bytes`], caches and write buffers together
@@ -118,6 +120,7 @@ pub struct Vfs {
     /// See [`Version`].
     discards: AtomicU64,
     fail_stop: OnceLock<FailStop>,
+    snapshot_names: Mutex<Arc<SnapshotNames>>,
     rename_snapshots: OnceLock<fn(&mut [Snapshot])>,
     windows_acls: Mutex<Option<Arc<dyn WindowsAcls>>>,
 }
@@ -162,6 +165,7 @@ impl Vfs {
             dirty_bytes: AtomicUsize::new(0),
             discards: AtomicU64::new(0),
             fail_stop: OnceLock::new(),
+            snapshot_names: Mutex::default(),
             rename_snapshots: OnceLock::new(),
             windows_acls: Mutex::default(),
             client,

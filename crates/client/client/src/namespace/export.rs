@@ -1,6 +1,6 @@
 //! Working inside an export.
 
-use types::{Credentials, Lin, Snapshot};
+use types::{Credentials, Lin, Snapshot, SnapshotId};
 use wire::{Requester, each, v1};
 
 use crate::error::checked;
@@ -93,9 +93,16 @@ impl Client {
 
     /// Lists the snapshots that clients of an export may read.
     pub async fn visible_snapshots(&self) -> Result<Vec<Snapshot>> {
+        Ok(self.visible_snapshots_unless(0, None).await?.unwrap_or_default())
+    }
+
+    /// Like [`Self::visible_snapshots`], but returns `None` if they are still the `count` of an earlier answer, whose last
+    /// was `newest`. The cost of that answer does not depend on their number.
+    pub async fn visible_snapshots_unless(&self, count: usize, newest: Option<SnapshotId>) -> Result<Option<Vec<Snapshot>>> {
         let action = "list the snapshots";
-        let response = call!(self, action, exports.visible_snapshots(v1::VisibleSnapshotsRequest {})).await?;
-        checked(action, each(response.snapshots))
+        let request = v1::VisibleSnapshotsRequest { known_count: count as u64, known_newest: newest.map_or(0, |id| id.0) };
+        let response = call!(self, action, exports.visible_snapshots(request)).await?;
+        if response.is_known { Ok(None) } else { checked(action, each(response.snapshots)).map(Some) }
     }
 
     async fn describe_export(&self, name: &str) -> Result<Attachment> {
