@@ -1,15 +1,17 @@
 //! The choice of placement group for new blocks.
 //!
 //! Small files are placed by directory, and larger ones by file and 16 MiB stripe, so that related data shares disks
-//! and a backup worker can read it locally.
+//! and a backup worker can read it locally. After each 16 MiB of small files, a writer moves on to further groups, so that a large
+//! directory is spread like a large file.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
 
-use types::{Lin, Name, PgId, PgVersion, PlacementGroup, Pool, PoolId, VolumeId};
+use types::{Lin, Name, PgId, PgVersion, PlacementGroup, Pool, PoolId, SessionId, VolumeId};
 
 /// The stripe size: small enough for the read-ahead of one stream to span several disks, and ten times what a hard disk
 /// could read during a seek.
-const STRIPE_LENGTH: u64 = 16 << 20;
+pub const STRIPE_LENGTH: u64 = 16 << 20;
 
 /// Selects a placement group. Equal keys select the same group while the set of writable groups is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,6 +63,32 @@ impl PlacementKey {
         let mut number = [0; 8];
         hasher.finalize_xof().fill(&mut number);
         Self { owner, hash: u64::from_be_bytes(number), is_small_file: false }
+    }
+}
+
+/// Divides the small files that one session writes into stripes. Files that are written one after the other thus stay together
+/// on their disks, but no directory fills a group.
+#[derive(Debug)]
+pub struct SmallFileStripes {
+    session: SessionId,
+    written_bytes: AtomicU64,
+}
+
+impl SmallFileStripes {
+    /// Starts with the group of each directory.
+    pub const fn new(session: SessionId) -> Self {
+        Self { session, written_bytes: AtomicU64::new(0) }
+    }
+
+    /// Counts a block of `length` bytes, and returns its key in the current stripe. The key of a large file stays as it is.
+    pub fn place(&self, key: PlacementKey, length: u32) -> PlacementKey {
+        if !key.is_small_file {
+            return key;
+        }
+        let offset = self.written_bytes.fetch_add(length.into(), Ordering::Relaxed);
+        // The sessions that fill one directory must not all move on to the same groups.
+        let shift = if offset < STRIPE_LENGTH { 0 } else { self.session.0 };
+        PlacementKey { hash: key.hash.wrapping_add(shift), ..key }.at(offset)
     }
 }
 
@@ -202,6 +230,16 @@ mod tests {
         let key = PlacementKey::of_directory(Lin(77));
         let chosen: BTreeSet<_> = (0..3).map(|attempt| placement.choose(PoolId(1), key, attempt).unwrap().id).collect();
         assert_eq!(chosen.len(), 3);
+    }
+
+    #[test]
+    fn small_files_stay_together_for_a_stripe() {
+        let stripes = SmallFileStripes::new(SessionId(7));
+        let [directory, large] = [PlacementKey::of_directory(Lin(1)), PlacementKey::of_file(Lin(2), 0)];
+        let keys: Vec<_> = (0..64).map(|_| stripes.place(directory, 1 << 20)).collect();
+        assert_eq!(Vec::from_iter(keys.chunk_by(PlacementKey::eq).map(<[_]>::len)), [16; 4]);
+        assert!(keys[0] == directory && keys.iter().all(|key| key.owner == Lin(1) && key.is_small_file()));
+        assert_eq!(stripes.place(large, 1 << 20), large);
     }
 
     #[test]

@@ -13,6 +13,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use placement::SmallFileStripes;
 use runtime::{Clock, OnError, Shutdown};
 use tokio::sync::{Notify, Semaphore};
 use tracing::{debug, warn};
@@ -56,6 +57,7 @@ struct Shared {
     numbers: Mutex<Sequences>,
     completed: Notify,
     blocks: Arc<BlockIds>,
+    small_files: SmallFileStripes,
     requests: Semaphore,
     lease: Arc<Lease>,
     /// Stops the keepalive task.
@@ -156,6 +158,7 @@ impl Client {
             numbers: Mutex::new(Sequences { next: 1, in_flight: BTreeSet::new() }),
             completed: Notify::new(),
             blocks: BlockIds::new(SessionId(opened.session)),
+            small_files: SmallFileStripes::new(SessionId(opened.session)),
             requests: Semaphore::new(REQUESTS_IN_FLIGHT),
             lease: Arc::new(Lease::new(self.shared.clock.clone(), lease)),
             ended: self.shared.tasks.shutdown().child(),
@@ -215,6 +218,10 @@ impl Session {
     /// Returns the secret seed of the cluster's FastCDC gear table.
     pub(crate) fn gear_seed(&self) -> u64 {
         self.shared.gear_seed
+    }
+
+    pub(crate) fn small_files(&self) -> &SmallFileStripes {
+        &self.shared.small_files
     }
 
     pub(crate) fn block_ids(&self) -> &Arc<BlockIds> {

@@ -11,7 +11,7 @@ use cluster::data::{Put, StoredBlock};
 use cluster::rules::Targets;
 use futures::future::try_join_all;
 use parking_lot::Mutex;
-use placement::PlacementKey;
+use placement::{PlacementKey, SmallFileStripes};
 use types::{
     BlockId, CloudCopy, Content, ErasurePolicy, ErrorKind, Extent, Import, ImportStep, NewExtent, NewInode,
     NewReplicas, Operation, OperationError, PgId, PgVersion, PlacementGroup, ReplicaSet, SessionId, StandbyStep,
@@ -69,6 +69,7 @@ pub struct Publisher<'a> {
     pub id: SessionId,
     next_block: AtomicU64,
     next_coded: AtomicU64,
+    small_files: SmallFileStripes,
     /// The tiered blocks that no step has imported yet.
     tiered: Mutex<BTreeMap<BlockId, CloudCopy>>,
     /// Like `tiered`, for coded blocks and their shards.
@@ -80,7 +81,8 @@ impl<'a> Publisher<'a> {
         let id = context.open_session(format!("restore job {}", job.id)).await?;
         let next_block = AtomicU64::new(0);
         let next_coded = AtomicU64::new(FIRST_CODED_SEQUENCE);
-        Ok(Self { context, job, id, next_block, next_coded, tiered: Mutex::default(), coded: Mutex::default() })
+        let small_files = SmallFileStripes::new(id);
+        Ok(Self { context, job, id, next_block, next_coded, small_files, tiered: Mutex::default(), coded: Mutex::default() })
     }
 
     /// Renews the lease, which a download over a slow link would outlast. If that fails, so does the next step.
@@ -129,9 +131,12 @@ impl<'a> Publisher<'a> {
     }
 
     /// Stores blocks as replicas or shards, and returns their extents in order.
-    pub async fn put(&self, blocks: Vec<NewBlock>) -> Result<Vec<NewExtent>> {
+    pub async fn put(&self, mut blocks: Vec<NewBlock>) -> Result<Vec<NewExtent>> {
         if blocks.is_empty() {
             return Ok(Vec::new());
+        }
+        for block in &mut blocks {
+            block.key = self.small_files.place(block.key, block.encoded.plain_length);
         }
         let owners = blocks.iter().map(|block| block.key.owner).collect();
         let targets = self.context.state.read_local(move |view| Targets::read(&view, owners)).await?;
