@@ -5,7 +5,7 @@ use std::time::Duration;
 /// The settings of a node's background work. Rates are in bytes per second, and 0 means no limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pace {
-    /// Limits each of repair, erasure coding, placement rules and defragmentation, on all volumes together.
+    /// Limits each of repair, erasure coding, placement rules, the division of groups and defragmentation, on all volumes together.
     pub repair_rate: u64,
     /// Limits the compaction of each volume.
     pub compaction_rate: u64,

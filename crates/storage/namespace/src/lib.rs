@@ -87,7 +87,7 @@ pub use view::{
     Writer,
 };
 pub use view::{
-    CandidatePage, FileAuditStatus, FileEventPage, Losses, LostCount, LostExtent, LostFile, LostPage, LostSample,
+    CandidatePage, FileAuditStatus, FileEventPage, GroupSearch, PlacedBlock, Losses, LostCount, LostExtent, LostFile, LostPage, LostSample,
     OpenHandle, RangeExtents,
 };
 

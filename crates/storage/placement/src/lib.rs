@@ -19,7 +19,7 @@ mod topology;
 pub use classes::Classes;
 pub use exclusion::excluded_members;
 pub use map::{Group, PlacementKey, PlacementMap, SmallFileStripes};
-pub use plan::{DrainError, Plan};
+pub use plan::{Division, DrainError, Plan, SizeFloor};
 pub use redundancy::{LocationRisk, Redundancy};
 pub use sites::{FailureDomain, SiteConflict, choose_sites};
 pub use spread::spread;

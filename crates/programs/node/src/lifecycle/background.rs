@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use alerts::{AlertMonitor, disk_tasks};
 use backup::scheduler::Scheduler;
-use cluster::balance::{Backfiller, Balancer};
+use cluster::balance::{Backfiller, Balancer, Divider};
 use cluster::capacity::Sampler;
 use cluster::defragment::{Defragmenter, Rewriter};
 use cluster::erasure::{Converter, ConverterContext};
@@ -200,6 +200,7 @@ fn spawn_storage(runner: &TaskRunner, member: &Member) {
     runner.spawn("gc freed", OnceChecked { guard: guard(), task: freed });
 
     runner.spawn("placement rules", RuleEnforcer::new(state(), member.mover(), member.pace.subscribe()));
+    runner.spawn("oversized groups", Divider::new(state(), member.mover(), member.pace.subscribe()));
     runner.spawn("best-effort rules", RuleSuspender::new(state(), member.survey.clone()));
     let conversion = ConverterContext {
         state: state(),

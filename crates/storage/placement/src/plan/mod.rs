@@ -9,9 +9,12 @@
 //!
 //! Each decision sees the result of the moves in progress and of earlier decisions (`projection`). A plan changes each
 //! group at most once, and keeps no state: the caller applies it and plans again.
+//!
+//! A group that is too large for these moves is made smaller by moves of its blocks (`divide`).
 
 mod balance;
 mod deficit;
+mod divide;
 mod pools;
 mod projection;
 mod repair;
@@ -21,6 +24,7 @@ use std::fmt;
 use types::problem::Remedy;
 use types::{Pool, PoolOperation, VolumeId};
 
+pub use self::divide::{Division, SizeFloor};
 use self::projection::Projection;
 use crate::{Disposition, Shortfall, Topology};
 

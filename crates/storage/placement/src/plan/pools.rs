@@ -1,4 +1,4 @@
-//! Grows pools with the cluster. Extents name their placement group, so groups are added and never split.
+//! Grows pools with the cluster. Extents name their placement group, so groups are added empty.
 
 use types::{DiskClass, NodeVolume, Pool, PoolId, PoolOperation};
 
