@@ -29,6 +29,7 @@ pub const FAULT_NAMES: &[&str] = &[
     "diverged-history",
     "drain",
     "dropped-idle-connection",
+    EAGER_DIVISION,
     "erasure-coded-file",
     "flipped-bit",
     "full-disk",
@@ -64,6 +65,9 @@ pub const FAULT_NAMES: &[&str] = &[
 
 /// The places in product code that can take a rare but legal path.
 pub(super) const FAULT_POINTS: &[&str] = &["dropped-idle-connection", "lost-response"];
+
+/// The fault point at which the leader divides any placement group that is well above the mean, however small.
+pub(super) const EAGER_DIVISION: &str = "eager-division";
 
 /// Creates a workload for a formed cluster.
 pub(super) type NewWorkload = fn(&Run) -> Box<dyn Workload>;

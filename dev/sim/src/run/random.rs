@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::plan::{self, FAULT_POINTS, Plan};
+use super::plan::{self, EAGER_DIVISION, FAULT_POINTS, Plan};
 use super::{images, lost_quorum};
 use crate::checkers::consistent;
 use crate::faults::OlderMetadata;
@@ -86,6 +86,8 @@ pub(super) fn inject_faults(
 ) -> Result<(), Failure> {
     let mut faults: Vec<_> = faults.into_iter().map(|fault| Scheduled { fault, due: None, until: None }).collect();
     FAULT_POINTS.iter().for_each(|name| run.world.enable_fault_point(name, run.pick(&[0, 0, 20, 200])));
+    // It has a seed of its own, so that it does not change the other choices.
+    run.world.enable_fault_point(EAGER_DIVISION, super::pick(&run.world.seed(EAGER_DIVISION), &[0, 1, 3]));
     run.world.enable_fault_point(STALL, run.pick(&[0, 2, 2, 4]));
     let ticks_per_fault = run.pick(&[20, 50, 100]);
     let end = run.world.now() + time;
@@ -103,6 +105,7 @@ pub(super) fn inject_faults(
         workloads.iter_mut().try_for_each(|workload| workload.tick(run))?;
     }
     FAULT_POINTS.iter().for_each(|name| run.world.enable_fault_point(name, 0));
+    run.world.enable_fault_point(EAGER_DIVISION, 0);
     run.world.enable_fault_point(STALL, 0);
     faults.iter_mut().for_each(|fault| fault.heal_if_due(run, Duration::MAX));
     workloads.iter_mut().for_each(|workload| workload.heal(run));

@@ -1,8 +1,9 @@
 //! Properties of the placement planner, on simulated clusters. A failure prints its seed.
 
-#![allow(clippy::indexing_slicing, reason = "a test fails by panicking")]
+#![allow(clippy::indexing_slicing, clippy::panic, reason = "a test fails by panicking")]
 
 mod disks;
+mod division;
 mod simulation;
 
 use std::collections::BTreeSet;

@@ -87,7 +87,7 @@ impl Simulation {
         self.advance_backfills() || has_changes
     }
 
-    fn measure_space(&mut self) {
+    pub fn measure_space(&mut self) {
         let used: Vec<u64> = self.topology.volumes.keys().map(|id| self.bytes_on(*id)).collect();
         for (volume, used) in self.topology.volumes.values_mut().zip(used) {
             if let Some(space) = &mut volume.space {
