@@ -45,7 +45,12 @@ impl Vfs {
         }
     }
 
-    async fn snapshot_entry(&self, directory: Lin, name: &Name, snapshot: SnapshotId) -> Result<Option<DirectoryEntry>> {
+    async fn snapshot_entry(
+        &self,
+        directory: Lin,
+        name: &Name,
+        snapshot: SnapshotId,
+    ) -> Result<Option<DirectoryEntry>> {
         match self.enter_snapshot(directory, snapshot).await {
             Ok(Stat { node, attributes, .. }) => {
                 Ok(Some(DirectoryEntry { name: name.clone(), node, attributes, stamp: None }))

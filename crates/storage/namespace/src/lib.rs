@@ -87,8 +87,8 @@ pub use view::{
     Writer,
 };
 pub use view::{
-    CandidatePage, FileAuditStatus, FileEventPage, GroupSearch, PlacedBlock, Losses, LostCount, LostExtent, LostFile, LostPage, LostSample,
-    OpenHandle, RangeExtents,
+    CandidatePage, FileAuditStatus, FileEventPage, GroupSearch, Losses, LostCount, LostExtent, LostFile, LostPage,
+    LostSample, OpenHandle, PlacedBlock, RangeExtents,
 };
 
 /// The names and versions of this crate's on-disk formats, for `--version`.

@@ -75,7 +75,8 @@ impl Session {
     #[runtime::boxed]
     pub(crate) async fn put_encoded(&self, blocks: Vec<EncodedBlock>, first: u32) -> Result<Vec<Unpublished>> {
         let client = self.client();
-        let place = |block: EncodedBlock| EncodedBlock { key: self.small_files().place(block.key, block.length), ..block };
+        let place =
+            |block: EncodedBlock| EncodedBlock { key: self.small_files().place(block.key, block.length), ..block };
         let blocks: Vec<_> = blocks.into_iter().map(place).collect();
         let keys: Vec<PlacementKey> = blocks.iter().map(|block| block.key).collect();
         let chosen = client.router().retry("list the placement groups", || client.choose_groups(&keys, first)).await?;

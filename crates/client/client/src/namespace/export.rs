@@ -98,9 +98,14 @@ impl Client {
 
     /// Like [`Self::visible_snapshots`], but returns `None` if they are still the `count` of an earlier answer, whose last
     /// was `newest`. The cost of that answer does not depend on their number.
-    pub async fn visible_snapshots_unless(&self, count: usize, newest: Option<SnapshotId>) -> Result<Option<Vec<Snapshot>>> {
+    pub async fn visible_snapshots_unless(
+        &self,
+        count: usize,
+        newest: Option<SnapshotId>,
+    ) -> Result<Option<Vec<Snapshot>>> {
         let action = "list the snapshots";
-        let request = v1::VisibleSnapshotsRequest { known_count: count as u64, known_newest: newest.map_or(0, |id| id.0) };
+        let request =
+            v1::VisibleSnapshotsRequest { known_count: count as u64, known_newest: newest.map_or(0, |id| id.0) };
         let response = call!(self, action, exports.visible_snapshots(request)).await?;
         if response.is_known { Ok(None) } else { checked(action, each(response.snapshots)).map(Some) }
     }

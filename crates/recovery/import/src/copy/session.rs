@@ -82,7 +82,16 @@ impl<'a> Publisher<'a> {
         let next_block = AtomicU64::new(0);
         let next_coded = AtomicU64::new(FIRST_CODED_SEQUENCE);
         let small_files = SmallFileStripes::new(id);
-        Ok(Self { context, job, id, next_block, next_coded, small_files, tiered: Mutex::default(), coded: Mutex::default() })
+        Ok(Self {
+            context,
+            job,
+            id,
+            next_block,
+            next_coded,
+            small_files,
+            tiered: Mutex::default(),
+            coded: Mutex::default(),
+        })
     }
 
     /// Renews the lease, which a download over a slow link would outlast. If that fails, so does the next step.

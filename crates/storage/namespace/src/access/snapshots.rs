@@ -4,9 +4,7 @@
 //! newest snapshot that has it. So is whatever has its name today, because programs save a file by replacing it.
 //! The same goes for the directories above it. A file in a recycle bin counts as removed, since the bin is private.
 
-use types::{
-    Acl, Attributes, Export, FileKind, Lin, Name, OperationError, Revision, Subject,
-};
+use types::{Acl, Attributes, Export, FileKind, Lin, Name, OperationError, Revision, Subject};
 
 use super::{DIRECTORIES_MAX, Guard, Need, Protected};
 use crate::error::{Failure, unless_rejected};

@@ -375,7 +375,12 @@ impl DbSnapshot {
 
     /// Returns the same snapshot, with read-ahead for these inodes.
     pub fn with_read_ahead(&self, lins: Vec<Lin>) -> Self {
-        Self { snapshot: Arc::clone(&self.snapshot), ahead: ReadAhead::new(lins), records: Arc::clone(&self.records), snapshots: Arc::clone(&self.snapshots) }
+        Self {
+            snapshot: Arc::clone(&self.snapshot),
+            ahead: ReadAhead::new(lins),
+            records: Arc::clone(&self.records),
+            snapshots: Arc::clone(&self.snapshots),
+        }
     }
 
     /// See [`ReadAhead::run_of`].

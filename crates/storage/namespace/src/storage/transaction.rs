@@ -10,8 +10,8 @@ use types::{Account, Lin, OperationError, Quantity, Revision, SessionId, Snapsho
 use crate::error::{Result, StoreError};
 use crate::schema::family::Family;
 use crate::schema::keys::{DeadKey, Key, KeyRange, MappingKey};
-use crate::schema::rows::{self, 
-    AccountUsage, BlockExtentRow, LastConsistencyCheck, LastIds, LeaseCounts, Present, ProgressRow, QuotaCounts,
+use crate::schema::rows::{
+    self, AccountUsage, BlockExtentRow, LastConsistencyCheck, LastIds, LeaseCounts, Present, ProgressRow, QuotaCounts,
     Stamped, Usage, encode, revision_and_rest, with_revision,
 };
 use crate::schema::tables::{Deadlist, Table, Versioned};

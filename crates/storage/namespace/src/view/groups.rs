@@ -46,12 +46,18 @@ impl Default for GroupSearch {
 
 impl View {
     /// Returns the blocks of `groups` in the next page of a search, possibly repeated, and the rest of the search.
-    pub fn blocks_in(&self, groups: &BTreeSet<PgId>, search: GroupSearch) -> Result<(Vec<PlacedBlock>, Option<GroupSearch>)> {
+    pub fn blocks_in(
+        &self,
+        groups: &BTreeSet<PgId>,
+        search: GroupSearch,
+    ) -> Result<(Vec<PlacedBlock>, Option<GroupSearch>)> {
         let GroupSearch { family, range } = search;
         let page: Vec<Pair> = self.rows.scan(family, range).take(PAGE_ROWS).collect::<Result<_, _>>()?;
         let rest = match page.get(PAGE_ROWS - 1) {
             Some((last, _)) => Some(GroupSearch { family, range: KeyRange { start: next_key(last), end: None } }),
-            None if family == Family::Extent => Some(GroupSearch { family: Family::ExtentHistory, range: KeyRange::all() }),
+            None if family == Family::Extent => {
+                Some(GroupSearch { family: Family::ExtentHistory, range: KeyRange::all() })
+            }
             None => None,
         };
         let mut found = Vec::new();

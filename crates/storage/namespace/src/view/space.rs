@@ -95,7 +95,8 @@ impl View {
     /// Advances a walk by about `rows` rows.
     pub fn advance_space_walk(&self, walk: &mut SpaceWalk, rows: usize) -> Result<()> {
         let snapshots = live_ids(&*self.rows)?;
-        let mut step = Step { view: self, walk, snapshots, bases: self.base_snapshots()?, rows_left: rows, neighbours: None };
+        let mut step =
+            Step { view: self, walk, snapshots, bases: self.base_snapshots()?, rows_left: rows, neighbours: None };
         while step.rows_left > 0 {
             let next = match step.walk.stage {
                 Stage::History => step.count_extents(Extents::HISTORY, KeyRange::all()).map(|()| Stage::Orphans)?,
@@ -213,7 +214,8 @@ impl<'a> Step<'a> {
             self.charge(all.len());
             if all.len() <= NEIGHBOURS_MAX {
                 let by_mapping = neighbours.uses.insert(BTreeMap::new());
-                all.into_iter().for_each(|found| Rc::make_mut(by_mapping.entry(found.mapping).or_default()).push(found));
+                all.into_iter()
+                    .for_each(|found| Rc::make_mut(by_mapping.entry(found.mapping).or_default()).push(found));
             }
         }
         self.neighbours = Some(neighbours);

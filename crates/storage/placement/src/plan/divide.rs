@@ -43,7 +43,8 @@ impl Topology {
         let mut oversized = Vec::new();
         for pool in self.pools.iter().filter(|pool| self.is_divisible(pool)) {
             let limit = 2 * self.nominal_size(pool, floor);
-            oversized.extend(self.groups_of(pool).map(|group| group.id).filter(|pg| self.usage_of(*pg).live.bytes > limit));
+            oversized
+                .extend(self.groups_of(pool).map(|group| group.id).filter(|pg| self.usage_of(*pg).live.bytes > limit));
         }
         oversized
     }
@@ -57,7 +58,8 @@ impl Topology {
         if excess == 0 || !self.is_divisible(source.pool) || stays_on_ssds(self, source) {
             return None;
         }
-        let smaller = projection.groups.iter().filter(|group| group.pool.id == source.pool.id && group.usage.live.bytes < size);
+        let smaller =
+            projection.groups.iter().filter(|group| group.pool.id == source.pool.id && group.usage.live.bytes < size);
         let steps = smaller.filter(|target| may_receive(&projection, source, target)).filter_map(|target| {
             let wanted = excess.min(size + size / 2 - target.usage.live.bytes).min(STRIPE_LENGTH);
             Some((step(self, source, target, wanted)?, fill(&projection, target)))
@@ -70,7 +72,8 @@ impl Topology {
     /// During a hold a move frees nothing. A pool without a spare volume has all its blocks on each, and a shard pool that
     /// nothing converts to is being emptied.
     fn is_divisible(&self, pool: &Pool) -> bool {
-        let is_wanted = pool.shards.is_none() || self.pool(pool.owner()).and_then(Pool::conversion_target) == pool.shards;
+        let is_wanted =
+            pool.shards.is_none() || self.pool(pool.owner()).and_then(Pool::conversion_target) == pool.shards;
         is_wanted && !self.is_held && self.volumes_of(pool).len() > usize::from(pool.replicas)
     }
 
@@ -94,7 +97,8 @@ fn mean(values: impl Iterator<Item = u64>) -> u64 {
 /// The groups that are set aside for small files are meant to be large, until an SSD is nearly full or has to be replaced.
 fn stays_on_ssds(topology: &Topology, group: &ProjectedGroup<'_>) -> bool {
     let is_usable = |volume: &Volume| volume.stays() && !is_nearly_full(volume);
-    group.is_for_small_files && group.replicas.iter().all(|member| topology.volumes.get(&member.volume).is_some_and(is_usable))
+    group.is_for_small_files
+        && group.replicas.iter().all(|member| topology.volumes.get(&member.volume).is_some_and(is_usable))
 }
 
 /// Returns whether `target` is healthy, and meets the pool's constraint and separates the locations as well as `source`.
@@ -107,7 +111,8 @@ fn may_receive(projection: &Projection<'_>, source: &ProjectedGroup<'_>, target:
     let colocated = |group: &ProjectedGroup<'_>| -> usize {
         group.replicas.iter().map(|member| projection.colocated(member.volume, &group.others(member.volume))).sum()
     };
-    let excluded = excluded_members(target.current, &pool.constraint, &topology.distances, |member| topology.admits(pool, member));
+    let excluded =
+        excluded_members(target.current, &pool.constraint, &topology.distances, |member| topology.admits(pool, member));
     is_movable(projection, target)
         && target.replicas.len() == usize::from(pool.replicas)
         && target.usage.missing.is_empty()
@@ -120,7 +125,12 @@ fn may_receive(projection: &Projection<'_>, source: &ProjectedGroup<'_>, target:
 
 /// Returns the step that moves up to `wanted` bytes, if there is room. A volume that is in both groups gets its space back, so it
 /// may use its reserve. Otherwise a group that has filled its volumes could not be divided in a small cluster.
-fn step(topology: &Topology, source: &ProjectedGroup<'_>, target: &ProjectedGroup<'_>, wanted: u64) -> Option<Division> {
+fn step(
+    topology: &Topology,
+    source: &ProjectedGroup<'_>,
+    target: &ProjectedGroup<'_>,
+    wanted: u64,
+) -> Option<Division> {
     let to = target.current.id;
     let room = |member: &NodeVolume, priority| topology.room_on(member.volume, priority).unwrap_or_default();
     let mut tight = target.replicas.iter().filter(|member| room(member, WritePriority::Background) < wanted).peekable();
