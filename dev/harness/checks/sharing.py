@@ -37,10 +37,13 @@ class Client:
         self.root = self.path / directory
         self.rescue = self.path.with_suffix(".rescue")
         self.command = [programs() / "holdfast", *options, "mount", "--rescue-dir", self.rescue, self.path]
-        self.network, self.host = cluster.network, host
-        self.prefix = cluster.network.enter(host)
-        self.environment = cluster.environment
+        self.network, self.environment, self.process = cluster.network, cluster.environment, None
+        self.move_to(host)
         self.path.mkdir()
+
+    def move_to(self, host):
+        """Chooses the host of the next mount."""
+        self.host, self.prefix = host, self.network.enter(host)
 
     def mount(self):
         def attempt():
@@ -82,11 +85,12 @@ class Client:
     @contextmanager
     def partitioned(self):
         chains = "".join(f"chain {hook} {{ type filter hook {hook} priority 0; policy drop; }}; " for hook in ("input", "output"))
-        run([*self.prefix, "nft", f"table ip faults {{ {chains} }}"])
+        nft = [*self.prefix, "nft"]
+        run([*nft, f"table ip faults {{ {chains} }}"])
         try:
             yield
         finally:
-            run([*self.prefix, "nft", "flush ruleset"])
+            run([*nft, "flush ruleset"])
 
     def slowed(self):
         return self.network.throttled(self.host, SLOW_KILOBITS_PER_SECOND)
