@@ -57,6 +57,8 @@ pub const COMPOUND: u32 = 1;
 /// An idle client renews it after two thirds, and so notices a dead node well within [`types::LOCK_LEASE`].
 const LEASE: Duration = Duration::from_secs(30);
 const LEASE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A longer time between two checks means that this node was paused.
+const LEASE_CHECK_GAP_MAX: Duration = Duration::from_secs(3);
 /// A client has at most 256 KiB of cached replies. Its owner counts as the user, and has two records while it restarts.
 const CLIENTS: Shares = Shares { per_user: 2, per_address: 256, total: 1024 };
 /// A state ID takes about 250 bytes.
@@ -103,9 +105,15 @@ impl State {
 /// open, so that clients can reclaim them.
 pub async fn maintain_leases(server: Arc<Server>, tasks: Tasks) {
     let shutdown = tasks.shutdown();
+    let mut checked = server.clock.now();
     while shutdown.unless_cancelled(server.clock.sleep(LEASE_CHECK_INTERVAL)).await.is_some() {
         let mut registry = server.v4.registry.lock();
-        registry.expire(server.clock.now());
+        let now = server.clock.now();
+        let gap = now - std::mem::replace(&mut checked, now);
+        if gap > LEASE_CHECK_GAP_MAX {
+            registry.extend_leases(gap, now);
+        }
+        registry.expire(now);
         // Shutdown does not wait for the gateway's tasks, which may be waiting for a quorum.
         let background = server.gateway.tasks();
         for client in registry.take_ended() {

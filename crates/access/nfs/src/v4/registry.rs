@@ -193,6 +193,13 @@ impl Registry {
         Ok(())
     }
 
+    /// Extends all leases by the length of a pause of this node, because their renewals may be waiting in its sockets.
+    pub fn extend_leases(&mut self, pause: Duration, now: Instant) {
+        for record in self.records.values_mut() {
+            record.renewed = now.min(record.renewed + pause);
+        }
+    }
+
     /// Removes the clients that are lost or whose leases have expired. A request in progress renews a lease.
     ///
     /// A client that may have been unable to renew its lease is not ended. Its state stays in the cluster, to be reclaimed or to

@@ -125,6 +125,22 @@ fn holder_without_a_back_channel_answers_with_its_next_request() {
 }
 
 #[test]
+fn pause_of_the_node_costs_a_client_no_lock() {
+    simulate(|| {
+        let fixture = Fixture::new(1);
+        fixture.export("home");
+        let mut holder = Opener::new(&fixture, 1, "holder").holding_lock();
+        fixture.cluster.nodes()[0].pause();
+        sleep(Duration::from_secs(59));
+        fixture.cluster.nodes()[0].resume();
+        sleep(Duration::from_secs(5));
+        holder.session.write(&holder.file, 0, b"locked").unwrap();
+        let mut rival = Opener::new(&fixture, 1, "rival");
+        assert_eq!(rival.session.lock(&rival.file, 0, false), Err(DENIED));
+    });
+}
+
+#[test]
 fn lock_of_a_dead_mount_is_never_reported_to_an_nfs_client() {
     simulate(|| {
         let fixture = Fixture::new(1);
