@@ -120,7 +120,7 @@ fn of_sites(view: &View) -> Result<Vec<v1::Alert>, StateError> {
             alerts.push(if alert.is(AlertCode::SiteFull) { ending_with_backup(alert, view, site.id)? } else { alert });
         }
         let upkeep = SiteUpkeep::of(view, site.id)?;
-        alerts.extend(upkeep.space_alerts(&site.name, history.has_object_lock, view.state_time()));
+        alerts.extend(upkeep.space_alerts(&site.name, history.has_object_lock));
         alerts.extend(upkeep.prune_alert(&site.name, &view.policies_at(site.id)?, view.state_time()));
         let verification = Verification::of(view, &site)?;
         // A recovery copies the record, but nothing checks the locks of a site that it has not adopted.

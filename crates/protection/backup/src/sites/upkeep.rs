@@ -16,8 +16,8 @@ type Result<T, E = StateError> = std::result::Result<T, E>;
 
 /// For how long backups may keep a due prune from running before that raises an alert.
 const KEPT_OUT_MAX: Duration = Duration::from_hours(7 * 24);
-/// For how long unused objects may wait for a sweep with other credentials, once there has been one. That allows a monthly sweep.
-const UNSWEPT_MAX: Duration = Duration::from_hours(35 * 24);
+/// For how long unused objects may wait for a sweep with other credentials. That allows a weekly one with a week of grace.
+const UNSWEPT_MAX: Duration = Duration::from_hours(15 * 24);
 /// Records deleted per operation.
 const PAGE: usize = 1000;
 
@@ -40,9 +40,6 @@ pub(crate) struct SiteUpkeep {
     /// An unused object that the site's credentials may not delete. It shows whether anyone else sweeps.
     #[serde(skip_serializing_if = "is_default")]
     pub undeleted: Option<Undeleted>,
-    /// Whether such an object has ever disappeared.
-    #[serde(skip_serializing_if = "is_default")]
-    is_swept_elsewhere: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,6 +47,8 @@ pub(crate) struct Undeleted {
     pub name: String,
     /// The state time of the first attempt to delete it.
     since: Timestamp,
+    /// Whether a prune has still found it after [`UNSWEPT_MAX`].
+    is_overdue: bool,
 }
 
 /// The figures by which an automatic prune tells whether another mark could find anything.
@@ -82,9 +81,9 @@ impl SiteUpkeep {
     /// Notes the space that a sweep has failed to free, at the state time `now`. `is_gone` is about [`Self::undeleted`].
     pub fn add_sweep(&mut self, sweep: &SweepReport, is_gone: bool, now: Timestamp) {
         let has_deleted = sweep.deleted.objects > 0;
-        self.is_swept_elsewhere |= is_gone && !has_deleted;
         let earlier = self.undeleted.take().filter(|_| !is_gone && !has_deleted);
-        self.undeleted = earlier.or_else(|| sweep.refused.clone().map(|name| Undeleted { name, since: now }));
+        let earlier = earlier.map(|object| Undeleted { is_overdue: object.since.plus(UNSWEPT_MAX) <= now, ..object });
+        self.undeleted = earlier.or_else(|| Some(Undeleted { name: sweep.refused.clone()?, since: now, is_overdue: false }));
         let bytes = rounded_bytes(sweep.deferred.bytes);
         self.deferred =
             sweep.deferral.as_ref().map(|reason| format!("the last prune could not delete {bytes}: {reason}"));
@@ -93,12 +92,10 @@ impl SiteUpkeep {
         }
     }
 
-    /// Returns the alerts about space that prunes have not freed, at the state time `now`. That is only a notice while sweeps
-    /// with other credentials keep up.
-    pub fn space_alerts(&self, site: &str, has_object_lock: bool, now: Timestamp) -> Vec<v1::Alert> {
-        let is_unswept = |object: &Undeleted| !self.is_swept_elsewhere || object.since.plus(UNSWEPT_MAX) <= now;
+    /// Returns the alerts about space that prunes have not freed. That is only a notice while sweeps with other credentials keep up.
+    pub fn space_alerts(&self, site: &str, has_object_lock: bool) -> Vec<v1::Alert> {
         let mut deferred = self.deferred.clone();
-        let refused = deferred.take_if(|_| self.undeleted.as_ref().is_some_and(is_unswept)).map(|cause| {
+        let refused = deferred.take_if(|_| self.undeleted.as_ref().is_some_and(|object| object.is_overdue)).map(|cause| {
             let summary =
                 text!("Site {} needs regular sweeps with other credentials: {}.", Span::site(site), Text::from(cause));
             AlertCode::DeletionRefused.alert(site, summary)
@@ -188,15 +185,15 @@ mod tests {
             SweepReport { deferral: Some("denied".into()), refused: Some("objects/a".into()), ..Default::default() };
         let mut upkeep = SiteUpkeep::default();
         for (day, is_gone, expected) in [
-            (0, false, AlertCode::DeletionRefused),
-            (7, true, AlertCode::SpaceNotFreed),
-            (41, false, AlertCode::SpaceNotFreed),
-            (42, false, AlertCode::DeletionRefused),
-            (43, true, AlertCode::SpaceNotFreed),
+            (0, false, AlertCode::SpaceNotFreed),
+            (14, true, AlertCode::SpaceNotFreed),
+            (28, false, AlertCode::SpaceNotFreed),
+            (29, false, AlertCode::DeletionRefused),
+            (30, true, AlertCode::SpaceNotFreed),
         ] {
             let now = Timestamp::default().plus(Duration::from_hours(24 * day));
             upkeep.add_sweep(&sweep, is_gone, now);
-            let codes = Vec::from_iter(upkeep.space_alerts("cloud", false, now).into_iter().map(|alert| alert.code));
+            let codes = Vec::from_iter(upkeep.space_alerts("cloud", false).into_iter().map(|alert| alert.code));
             assert_eq!(codes, [expected.name()], "day {day}");
         }
     }

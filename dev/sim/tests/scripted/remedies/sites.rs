@@ -234,20 +234,22 @@ pub fn prune_gets_its_turn() {
 pub fn space_is_freed_with_other_credentials() {
     let (cluster, admin) = form(1, "");
     let bucket = admin.protect_in_bucket();
-    // Once there has been a sweep, the warning becomes a notice.
-    for code in [AlertCode::DeletionRefused, AlertCode::SpaceNotFreed] {
-        leave_garbage(&admin);
-        bucket.refuse(|request| (request.operation == Operation::Delete).then_some(Refusal::Denied));
-        admin.ok("repo prune cloud --grace 0s");
-        let alert = admin.sees(code);
-        // Without the option, a prune would have tried to delete only after the grace period, which a sweep observes too.
-        jump_clocks(&cluster, 25);
-        bucket.accept_all();
+    leave_garbage(&admin);
+    bucket.refuse(|request| (request.operation == Operation::Delete).then_some(Refusal::Denied));
+    // Without a policy, no automatic prune interferes.
+    admin.all_ok(&["repo prune cloud --grace 0s", "policy delete p"]);
+    let notice = admin.sees(AlertCode::SpaceNotFreed);
+    jump_clocks(&cluster, 16 * 24);
+    admin.accept_time(16 * 24);
+    admin.ok("repo prune cloud --grace 0s");
+    let warning = admin.sees(AlertCode::DeletionRefused);
+    bucket.accept_all();
+    for alert in [&warning, &notice] {
         alert.run(Action::SweepSite);
-        assert!(stored_bytes(&bucket) < MIB, "{code:?}");
+        assert!(stored_bytes(&bucket) < MIB);
         alert.run(Action::PruneSite);
-        alert.assert_cured(|| stored_bytes(&bucket) < MIB);
     }
+    [warning, notice].into_iter().for_each(|alert| alert.assert_cured(|| stored_bytes(&bucket) < MIB));
 }
 
 pub fn weakened_protection_is_restored_or_accepted() {

@@ -321,10 +321,10 @@ fn status_says_when_deleting_frees_nothing() {
         let fixture = Fixture::with_garbage(1);
         fixture.bucket.refuse(|request| (request.operation == Operation::Delete).then_some(Refusal::Denied));
         fixture.cli.ok(PRUNE);
-        fixture.cli.run("status").assert_stdout("deletion_refused").assert_stdout("could not delete");
+        fixture.cli.run("status").assert_stdout("space_not_freed").assert_stdout("could not delete");
         fixture.bucket.accept_all();
         fixture.cli.ok(PRUNE);
-        assert!(!fixture.cli.run("status").text().contains("could not delete"));
+        assert!(!fixture.cli.run("status").text().contains("space_not_freed"));
         fixture.bucket.enable_object_lock();
         fixture.cli.exits(0, PRUNE).assert_stdout("this frees nothing until");
         fixture.cli.run("status").assert_stdout("the bucket is versioned");
@@ -334,7 +334,7 @@ fn status_says_when_deleting_frees_nothing() {
 #[test]
 fn prune_tries_only_once_with_credentials_that_cannot_delete_and_tells_the_admin() {
     simulate(|| {
-        let fixture = Fixture::with_garbage(2);
+        let mut fixture = Fixture::with_garbage(2);
         let webhook = Webhook::subscribe(&fixture.cli, "ops");
         fixture.bucket.refuse(|request| (request.operation == Operation::Delete).then_some(Refusal::Denied));
         fixture.bucket.take_requests();
@@ -343,6 +343,10 @@ fn prune_tries_only_once_with_credentials_that_cannot_delete_and_tells_the_admin
         let deletions =
             fixture.bucket.take_requests().into_iter().filter(|request| request.operation == Operation::Delete);
         assert_eq!(deletions.count(), 2, "one of an object, and one that shows that the credentials are the cause");
+        // Without a policy, no automatic prune interferes.
+        fixture.cli.ok("policy delete p");
+        fixture.skip_hours(16 * 24);
+        fixture.cli.ok(PRUNE);
         let alert = webhook.wait_for("firing", "deletion_refused cloud").to_string();
         assert!(alert.contains("MiB") && alert.contains("repo sweep"), "{alert}");
 
