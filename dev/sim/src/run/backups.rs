@@ -33,6 +33,7 @@ pub fn backups(world: &World, bug: Option<Bug>) -> Result<(), Failure> {
         0 => Backups::new(&run).with_moves(&sites),
         1 => Backups::new(&run).with_archiving(&sites),
         2 => Backups::new(&run).with_tiering().with_moves(&sites),
+        _ if world.seed("object lock").below(2) == 0 => Backups::new(&run).with_tiering().with_object_lock(&sites),
         _ => Backups::new(&run).with_tiering(),
     });
     workload.start(&run)?;

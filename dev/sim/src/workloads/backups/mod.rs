@@ -2,6 +2,7 @@
 //! all at once.
 
 mod editor;
+mod locks;
 mod mover;
 pub(crate) mod tree;
 
@@ -13,6 +14,7 @@ use std::time::Duration;
 use runtime::Seed;
 
 use self::editor::Editor;
+use self::locks::Locks;
 use self::mover::{Mover, url};
 use self::tree::{EXCLUDES, INSIDE, OUTSIDE};
 use super::operator::{Operator, number};
@@ -46,6 +48,7 @@ pub struct Backups {
     kept: usize,
     cold_data: ColdData,
     mover: Option<Mover>,
+    locks: Option<Locks>,
     /// The backup that the running command holds.
     holding: Option<u64>,
 }
@@ -70,6 +73,7 @@ impl Backups {
             kept: pick(&seed, &[1, 1, 3]),
             cold_data: ColdData::Stays,
             mover: None,
+            locks: None,
             holding: None,
             seed,
         }
@@ -88,6 +92,11 @@ impl Backups {
     /// Also moves the site to other buckets. Archived objects cannot be copied there.
     pub(crate) fn with_moves(self, sites: &Sites) -> Self {
         Self { mover: Some(Mover::new(sites)), ..self }
+    }
+
+    /// Also gives the bucket Object Lock, and lowers its retention. Sweeps then delete nothing.
+    pub(crate) fn with_object_lock(self, sites: &Sites) -> Self {
+        Self { locks: Some(Locks::new(sites.store(&url(0)))), ..self }
     }
 
     fn begin_backup(&mut self) {
@@ -123,6 +132,10 @@ impl Backups {
             }
             11 => format!("backup undelete {}", backup?),
             12..14 => format!("{LIMIT} {}", pick(&self.seed, &LIMITS)),
+            14..16 if self.locks.is_some() => {
+                self.locks.as_mut()?.lower(1 + self.seed.below(30));
+                return None;
+            }
             14..16 => return self.mover.as_mut()?.advance(),
             _ => return self.draw_cooling(run),
         })
@@ -209,6 +222,9 @@ impl Workload for Backups {
         self.history.borrow_mut().begin_backup();
         let last = self.acknowledge_backup(run, &self.backups.insist(BACKUP, &[])?);
         self.maintenance.insist(PRUNE, &[])?;
+        if let Some(locks) = &mut self.locks {
+            locks.check(run, &self.maintenance)?;
+        }
         let history = self.history.borrow();
         match &self.cold_data {
             ColdData::Stays => {}
