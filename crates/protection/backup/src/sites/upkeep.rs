@@ -83,7 +83,8 @@ impl SiteUpkeep {
         let has_deleted = sweep.deleted.objects > 0;
         let earlier = self.undeleted.take().filter(|_| !is_gone && !has_deleted);
         let earlier = earlier.map(|object| Undeleted { is_overdue: object.since.plus(UNSWEPT_MAX) <= now, ..object });
-        self.undeleted = earlier.or_else(|| Some(Undeleted { name: sweep.refused.clone()?, since: now, is_overdue: false }));
+        self.undeleted =
+            earlier.or_else(|| Some(Undeleted { name: sweep.refused.clone()?, since: now, is_overdue: false }));
         let bytes = rounded_bytes(sweep.deferred.bytes);
         self.deferred =
             sweep.deferral.as_ref().map(|reason| format!("the last prune could not delete {bytes}: {reason}"));
@@ -95,11 +96,15 @@ impl SiteUpkeep {
     /// Returns the alerts about space that prunes have not freed. That is only a notice while sweeps with other credentials keep up.
     pub fn space_alerts(&self, site: &str, has_object_lock: bool) -> Vec<v1::Alert> {
         let mut deferred = self.deferred.clone();
-        let refused = deferred.take_if(|_| self.undeleted.as_ref().is_some_and(|object| object.is_overdue)).map(|cause| {
-            let summary =
-                text!("Site {} needs regular sweeps with other credentials: {}.", Span::site(site), Text::from(cause));
-            AlertCode::DeletionRefused.alert(site, summary)
-        });
+        let refused =
+            deferred.take_if(|_| self.undeleted.as_ref().is_some_and(|object| object.is_overdue)).map(|cause| {
+                let summary = text!(
+                    "Site {} needs regular sweeps with other credentials: {}.",
+                    Span::site(site),
+                    Text::from(cause)
+                );
+                AlertCode::DeletionRefused.alert(site, summary)
+            });
         refused.into_iter().chain(self.space_notice(site, deferred, has_object_lock)).collect()
     }
 

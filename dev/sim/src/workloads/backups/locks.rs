@@ -51,7 +51,10 @@ impl Locks {
         let is_weakened = self.accepted_days.is_some_and(|accepted| self.days < accepted);
         let is_right = |status: &Output| {
             let row = status.rows().pop().unwrap_or_default();
-            let claim = row.pointer("/sites/0/locked_until").and_then(Value::as_str).and_then(|time| time.parse::<jiff::Timestamp>().ok());
+            let claim = row
+                .pointer("/sites/0/locked_until")
+                .and_then(Value::as_str)
+                .and_then(|time| time.parse::<jiff::Timestamp>().ok());
             claim.is_some_and(|claim| (claim.as_second() - first_end).abs() < TOLERANCE_SECONDS)
                 && row.to_string().contains("protection_weakened") == is_weakened
         };
