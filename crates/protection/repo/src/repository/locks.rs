@@ -249,6 +249,8 @@ pub struct LockExtension {
     referenced: BTreeSet<Name>,
     /// The backups whose journals are retained.
     anchors: BTreeSet<Epoch>,
+    /// See [`Manifest::oldest_needed_interim`](crate::Manifest::oldest_needed_interim).
+    interim_from: Option<Epoch>,
     /// The writer of the last prune commit. A later backup or prune may commit the objects that sort after it.
     pruned: Option<Writer>,
 }
@@ -258,8 +260,9 @@ impl LockExtension {
     pub async fn open(repository: &Repository, cursor: LockCursor, mode: LockMode) -> Result<Self> {
         let referenced = Box::pin(repository.referenced()).await?;
         let anchors = repository.manifest().anchors();
+        let interim_from = repository.manifest().oldest_needed_interim();
         let pruned = repository.head_state().and_then(Head::last_prune).map(|prune| prune.writer);
-        Ok(Self { site: repository.site().clone(), cursor, mode, referenced, anchors, pruned })
+        Ok(Self { site: repository.site().clone(), cursor, mode, referenced, anchors, interim_from, pruned })
     }
 
     /// Extends the locks of one page of objects, at two requests each. The bootstrap object comes last, so that
@@ -292,6 +295,7 @@ impl LockExtension {
     fn is_needed(&self, name: Name) -> bool {
         let Some(writer) = name.writer().filter(|_| !self.referenced.contains(&name)) else { return true };
         match name {
+            _ if name.is_interim_from(self.interim_from) => true,
             _ if writer.is_journal() => self.anchors.contains(&writer.epoch),
             Name::Run { .. } | Name::Commit { .. } | Name::Manifest(_) | Name::State(_) => false,
             // The uploads and checkpoints of unfinished backups and prunes.

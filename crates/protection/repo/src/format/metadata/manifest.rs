@@ -185,6 +185,13 @@ impl Manifest {
         };
         self.backups.iter().filter(is_anchor).map(|backup| backup.epoch).collect()
     }
+
+    /// Returns the epoch from which on interim configurations may be newer than every backup, even if the backups after which
+    /// they are named have been purged. Without them, a withdrawal of access would be undone.
+    pub fn oldest_needed_interim(&self) -> Option<Epoch> {
+        let newest = self.retained().map(|backup| backup.epoch).max();
+        newest.or_else(|| self.backups.iter().map(|backup| backup.epoch).min())
+    }
 }
 
 impl ManifestReference {

@@ -176,6 +176,11 @@ pub enum Name {
 }
 
 impl Name {
+    /// Returns whether it is an interim configuration of the epoch `oldest` or a later one.
+    pub(crate) fn is_interim_from(&self, oldest: Option<Epoch>) -> bool {
+        matches!((self, oldest), (Self::State(writer), Some(oldest)) if writer.is_journal() && writer.epoch >= oldest)
+    }
+
     /// Returns the writer of an object that a job, a journal or a prune wrote.
     pub(crate) const fn writer(&self) -> Option<Writer> {
         match *self {

@@ -66,12 +66,15 @@ struct Garbage {
     except: BTreeSet<Name>,
     /// The backups whose journals are retained. Those may still grow, so they are kept as a whole.
     anchors: BTreeSet<Epoch>,
+    /// See [`Manifest::oldest_needed_interim`](crate::Manifest::oldest_needed_interim).
+    interim_from: Option<Epoch>,
 }
 
 impl Garbage {
     async fn of(shared: &Arc<Shared>, head: &Head) -> Result<Self> {
         let except = referenced(shared, head).await?;
-        Ok(Self { before: head.commit.writer, except, anchors: head.manifest.anchors() })
+        let interim_from = head.manifest.oldest_needed_interim();
+        Ok(Self { before: head.commit.writer, except, anchors: head.manifest.anchors(), interim_from })
     }
 
     /// Returns what the due prune commit has released, and no commit that is still protected references.
@@ -103,7 +106,8 @@ impl Garbage {
 
     fn contains(&self, name: &Name) -> bool {
         let is_retained = |writer: Writer| writer.is_journal() && self.anchors.contains(&writer.epoch);
-        name.writer().is_some_and(|writer| writer < self.before && !is_retained(writer)) && !self.except.contains(name)
+        let is_needed = self.except.contains(name) || name.is_interim_from(self.interim_from);
+        !is_needed && name.writer().is_some_and(|writer| writer < self.before && !is_retained(writer))
     }
 }
 
@@ -188,7 +192,8 @@ impl Repository<Opened> {
         // Readers of older commits may need what that prune released.
         let pruned = heads.first().and_then(Head::last_prune).map(|prune| prune.writer);
         // The same goes for what was repacked while a backup was unfinished, which no prune commit has released yet.
-        let mut garbage = Garbage { before: writer, except: BTreeSet::new(), anchors: BTreeSet::new() };
+        let mut garbage =
+            Garbage { before: writer, except: BTreeSet::new(), anchors: BTreeSet::new(), interim_from: None };
         if let Some(head) = heads.first() {
             Box::pin(garbage.except_protected(&commits, head)).await?;
         }
