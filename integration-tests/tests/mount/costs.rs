@@ -65,7 +65,7 @@ fn random_writes_store_and_back_up_little_more_than_their_size() {
         model = bytearray(random.randbytes(8 << 20))
         write('a/images/disk', model)
         file = os.open('a/images/disk', os.O_RDWR)
-        # Together 72 writes in each MiB. At about 90, its extents are merged.
+        # Together 72 writes in each MiB. At about 80, its extents are merged.
         for writes, sync_each in (64, True), (512, False):
             before = sizes()
             for _ in range(writes):
@@ -75,7 +75,7 @@ fn random_writes_store_and_back_up_little_more_than_their_size() {
                 if sync_each:
                     os.fsync(file)
             os.fsync(file)
-            # Defragmentation starts once the file has been quiet for two seconds.
+            # Tails are flushed once the file has been quiet for two seconds.
             time.sleep(4)
             for old, new in zip(before, sizes()):
                 assert new - old < 8 * writes * 4096, (writes, old, new)

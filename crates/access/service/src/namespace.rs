@@ -385,7 +385,7 @@ fn keyed_requests(call: v1::ExecuteRequest, subject: Option<&Subject>) -> Result
 
 /// Checks and completes a session's changes before they are proposed:
 ///
-/// - It refuses reserved names, and the changes of a blocked user.
+/// - It refuses rewrites, reserved names, and the changes of a blocked user.
 /// - It sets their author, for the file audit.
 /// - It verifies and corrects what an untrusted caller says about its blocks, with the help of the `put_nodes` that it names.
 /// - It withholds leases from a client that has been slow to return others.
@@ -397,6 +397,7 @@ pub async fn check_changes(
     put_nodes: &[u64],
     requests: &mut [types::Request],
 ) -> Result<()> {
+    client_changes(requests).try_for_each(|change| refuse_rewrite(change))?;
     if admission.subject.is_some() {
         client_changes(requests).try_for_each(|change| check_names(change))?;
         check_unblocked(context, admission, requests).await?;
@@ -423,6 +424,13 @@ pub async fn check_changes(
         && context.metadata_space.has_margin()
         && Box::pin(allowances::check_covered(context, session, requests)).await.is_ok();
     if is_covered { Ok(()) } else { space }
+}
+
+/// Nothing verifies that a rewrite keeps the bytes, and it leaves no trace, so only the nodes' defragmenter may propose one.
+fn refuse_rewrite(change: &Change) -> Result<(), Failure> {
+    let Change::Rewrite(rewrite) = change else { return Ok(()) };
+    let message = "only the nodes may rewrite a file's extents: write the data instead";
+    Err(Failure::new(ErrorKind::Denied, ErrorCode::NotPermitted, message).with("lin", rewrite.lin))
 }
 
 /// Refuses to create an entry named `.snapshot`, which clients would mistake for the virtual directory that lists

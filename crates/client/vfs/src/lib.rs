@@ -76,7 +76,7 @@ use crate::attributes::{DetailsCache, details_cache};
 use crate::cache::AttributeCache;
 use crate::directory::OpenDirectory;
 use crate::fail_stop::FailStop;
-use crate::file::{BlockCache, ExtentCache, Fragments, LockShares, OpenFile};
+use crate::file::{BlockCache, ExtentCache, LockShares, OpenFile};
 use crate::lease::Local;
 use crate::lease::client_caches::ClientCaches;
 use crate::log::Signals;
@@ -109,7 +109,6 @@ pub struct Vfs {
     listed: ListedFiles,
     extents: ExtentCache,
     blocks: BlockCache,
-    fragments: Fragments,
     accesses: AccessTracker,
     access_lists: Mutex<KnownLists>,
     open_files: Mutex<HashMap<Lin, Arc<OpenFile>>>,
@@ -157,7 +156,6 @@ impl Vfs {
             listed: ListedFiles::default(),
             extents: ExtentCache::new(&clock),
             blocks: BlockCache::new(client.buffer_bytes() as u64),
-            fragments: Fragments::default(),
             accesses: AccessTracker::new(),
             access_lists: Mutex::default(),
             open_files: Mutex::default(),
@@ -178,7 +176,6 @@ impl Vfs {
         vfs.repeat("allowance", allowance::RELEASE_INTERVAL, Self::release_allowance_if_due);
         vfs.spawn_until_shutdown("change log", vfs.shared().send_log());
         vfs.repeat("write-back", file::WRITE_BACK_INTERVAL, Self::write_back_old_buffers);
-        vfs.spawn_until_shutdown("defragment", vfs.shared().defragment_in_background());
         vfs.repeat("open handles", file::HANDLE_UPDATE_INTERVAL, |vfs| async move { vfs.register_open_files() });
         vfs.repeat("report reads", access::REPORT_INTERVAL, |vfs| async move { vfs.report_reads().await });
         vfs.repeat("keepalive", types::LOCK_LEASE / 5, Self::keep_alive);

@@ -1,20 +1,17 @@
 //! Atomic appends.
 //!
 //! The state machine chooses the offset, so concurrent appends never overlap. Appends under 64 KiB go to the file's
-//! *tail* in the replicated state. When the tail is full, the appending client flushes it to a block with a conditional
-//! rewrite; losing that race to another client is harmless. Larger appends, and small ones that the tail cannot accept,
-//! are written as blocks.
+//! *tail* in the replicated state. The nodes flush it to blocks. Larger appends, and small ones that the tail cannot
+//! accept until then, are written as blocks.
 
 use bytes::Bytes;
-use types::{Append, Change, Content, ErrorKind, FileExtent, Lin, NewExtent, Outcome, TAIL_LENGTH_MAX};
+use types::{Append, Change, Content, Lin, NewExtent, Outcome, TAIL_LENGTH_MAX};
 use wire::{ErrorCode, InvalidMessage};
 
 use crate::blocks::put::plain_blocks;
 use crate::{ClientError, Parts, PlacementKey, Result, Session, attributes_of};
 
 const APPEND: &str = "append to the file";
-/// The number of tail flushes after which a contended small append is written as a block instead.
-const FLUSHES_MAX: usize = 8;
 
 impl Session {
     /// Appends up to a few MiB atomically, and returns the offset at which they were written.
@@ -24,34 +21,23 @@ impl Session {
     #[runtime::boxed]
     pub async fn append(&self, lin: Lin, bytes: Bytes) -> Result<u64> {
         let length = bytes.len() as u64;
-        if let Some(appended) = self.append_to_tail(lin, &bytes).await? {
-            return append_offset(appended, length);
-        }
-        let start = append_offset(self.append_blocks(lin, bytes).await?, length)?;
-        self.merge_around(lin, start..start.saturating_add(length)).await;
-        Ok(start)
+        let appended = match self.append_to_tail(lin, &bytes).await? {
+            Some(appended) => appended,
+            None => self.append_blocks(lin, bytes).await?,
+        };
+        append_offset(appended, length)
     }
 
-    /// Appends to the file's tail, flushing it if necessary. Returns `None` if the bytes must go to a block instead.
+    /// Appends to the file's tail. Returns `None` if the bytes must go to a block instead.
     async fn append_to_tail(&self, lin: Lin, bytes: &Bytes) -> Result<Option<Outcome>> {
-        let attempts = if bytes.len() < TAIL_LENGTH_MAX { FLUSHES_MAX } else { 0 };
-        for _ in 0..attempts {
-            let append = Change::Append(Append { lin, content: Content::Inline(bytes.clone()), mtime: None });
-            match self.execute_one(APPEND, append).await {
-                Err(ClientError::Rejected { failure, .. }) if failure.code == ErrorCode::TailFull => {
-                    let from = failure.fields.get("from").and_then(|from| from.parse().ok());
-                    match self.flush_tails(lin, from.ok_or(ClientError::missing(APPEND, "from"))?).await {
-                        Ok(0) => break,
-                        // Flushing reads the tail, which the writer of a write-only file may not do.
-                        Err(error) if error.kind() == ErrorKind::Denied => break,
-                        Err(error) => return Err(error),
-                        Ok(_) => {}
-                    }
-                }
-                appended => return appended.map(Some),
-            }
+        if bytes.len() >= TAIL_LENGTH_MAX {
+            return Ok(None);
         }
-        Ok(None)
+        let append = Change::Append(Append { lin, content: Content::Inline(bytes.clone()), mtime: None });
+        match self.execute_one(APPEND, append).await {
+            Err(ClientError::Rejected { failure, .. }) if failure.code == ErrorCode::TailFull => Ok(None),
+            appended => appended.map(Some),
+        }
     }
 
     async fn append_blocks(&self, lin: Lin, bytes: Bytes) -> Result<Outcome> {
@@ -61,19 +47,6 @@ impl Session {
         let extents = self.put_blocks(plain_blocks(0, &bytes, self.gear_seed(), key)).await?;
         let append = |new: Vec<NewExtent>| Change::Append(Append { lin, content: Content::Extents(new), mtime: None });
         self.publish(APPEND, extents, append, key).await
-    }
-
-    /// Flushes the tails at or after `from` to blocks, skipping any that change concurrently. Returns how many were
-    /// found.
-    async fn flush_tails(&self, lin: Lin, from: u64) -> Result<usize> {
-        let page = self.client().list_extents(lin, from, None).await?;
-        let tails: Vec<_> = page.extents.into_iter().filter(|extent| matches!(extent, FileExtent::Tail(_))).collect();
-        let count = tails.len();
-        if let Some(end) = tails.last().map(FileExtent::end) {
-            self.rewrite(lin, page.changed, tails).await?;
-            self.merge_around(lin, from..end).await;
-        }
-        Ok(count)
     }
 }
 

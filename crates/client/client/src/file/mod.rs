@@ -1,8 +1,7 @@
-//! File I/O: reading, creating, overwriting, appending, cloning and defragmenting.
+//! File I/O: reading, creating, overwriting, appending and cloning.
 
 pub(crate) mod append;
 pub(crate) mod clone;
-pub(crate) mod merge;
 pub(crate) mod random_access;
 pub(crate) mod reader;
 pub(crate) mod restore_paths;

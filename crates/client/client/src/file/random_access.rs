@@ -90,12 +90,9 @@ impl Session {
             return Ok(());
         }
         let key = |offset| PlacementKey::of_file(lin, offset);
-        let end = offset.saturating_add(bytes.len() as u64);
         let extents = self.put_blocks(plain_blocks(offset, &bytes, self.gear_seed(), key)).await?;
         let write = |new: Vec<NewExtent>| Change::Write { lin, content: Content::Extents(new), mtime };
-        self.publish(WRITE, extents, write, key).await?;
-        self.merge_around(lin, offset..end).await;
-        Ok(())
+        self.publish(WRITE, extents, write, key).await.map(drop)
     }
 
     /// Punches a hole, using several operations for a large range.
@@ -110,13 +107,11 @@ impl Session {
         loop {
             let clear = Change::ClearRange { lin, offset: end - remaining, length: remaining, clearing, mtime: None };
             match self.execute_one(action, clear).await? {
-                Outcome::Remaining(0) => break,
+                Outcome::Remaining(0) => return Ok(()),
                 Outcome::Remaining(now) if now < remaining => remaining = now,
                 _ => return Err(ClientError::missing(action, "remaining")),
             }
         }
-        self.merge_around(lin, offset..end).await;
-        Ok(())
     }
 
     /// Sets a file's length, like `truncate(2)`. Growing it leaves a hole.
@@ -126,10 +121,6 @@ impl Session {
     /// maximum file size.
     pub async fn truncate(&self, lin: Lin, length: u64) -> Result<()> {
         let changes = AttributeChanges { size: Some(length), ..AttributeChanges::default() };
-        self.execute_one("truncate the file", Change::SetAttributes { lin, changes }).await?;
-        if length > 0 {
-            self.merge_around(lin, length..length).await;
-        }
-        Ok(())
+        self.execute_one("truncate the file", Change::SetAttributes { lin, changes }).await.map(drop)
     }
 }

@@ -163,12 +163,6 @@ impl FileReader {
         }
     }
 
-    /// Creates a reader over exactly these extents.
-    pub(crate) fn from_extents(client: &Client, lin: Lin, extents: Vec<FileExtent>) -> Self {
-        let size = extents.last().map_or(0, FileExtent::end);
-        Self { extents: extents.into(), relists_left: 0, relists_max: 0, ..Self::empty(client, lin, None, size) }
-    }
-
     /// Restricts the reader to a range of the file. Must be called before the first read.
     #[must_use]
     pub fn within(mut self, range: Range<u64>) -> Self {

@@ -83,11 +83,6 @@ enum Chunking {
 }
 
 impl FileUpdate {
-    /// Returns how many of its bytes are stored in the namespace, until [`Session::defragment`] moves them.
-    pub fn patch_length(&self) -> usize {
-        if matches!(self.form_without_blocks(), Some(Form::Patch)) { self.length() } else { 0 }
-    }
-
     /// Returns the number of bytes in its ranges.
     pub fn length(&self) -> usize {
         self.ranges.iter().map(|range| range.bytes.len()).sum()

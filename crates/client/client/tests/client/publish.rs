@@ -140,5 +140,5 @@ async fn append_falls_back_to_block_when_tail_is_unavailable() {
     assert_eq!(session.append(lin, Bytes::from_static(b"more")).await.unwrap(), 20_000);
 
     assert!(read(session.client(), lin).await == [content(1, 20_000), b"more".to_vec()].concat());
-    assert_eq!(cluster.state().rejected(ErrorCode::TailFull), 1, "there is no tail to flush");
+    assert_eq!(cluster.state().rejected(ErrorCode::TailFull), 1);
 }

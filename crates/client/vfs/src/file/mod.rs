@@ -8,7 +8,6 @@
 
 mod buffer;
 mod extents;
-mod fragments;
 mod leased;
 mod lock;
 mod lock_shares;
@@ -32,7 +31,6 @@ use tokio::sync::watch;
 use types::{Attributes, Change, INLINE_LENGTH_MAX, Lin, Name, SessionId};
 
 pub use extents::ExtentCache;
-pub use fragments::Fragments;
 pub use lock_shares::{GrantedLocks, LockShares};
 pub use range::Fallocate;
 pub use read::BlockCache;

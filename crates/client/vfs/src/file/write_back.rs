@@ -506,9 +506,6 @@ impl Vfs {
                 None
             }
         };
-        if published.is_some() && batch.chunk_ends.is_none() {
-            self.fragments.record(&batch.update, batch.writer.as_ref(), self.clock.now());
-        }
         Ok(Ok(published))
     }
 

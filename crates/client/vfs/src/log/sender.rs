@@ -155,7 +155,7 @@ impl Sender {
                     local.locks.learn(change, record.requester.as_ref());
                     local.learn_outcome(record.sequence, change, &outcome, vfs.attributes.advance())
                 }
-                (Body::Write(update), None) => vfs.fragments.record(update, record.requester.as_ref(), vfs.clock.now()),
+                (Body::Write(_), None) => {}
                 (Body::Write(_), Some(report)) => {
                     if let Some(Ok(published)) = staged.map(|staged| staged.published(outcome)) {
                         // The batch stops waiting during an outage.

@@ -25,7 +25,7 @@ async fn append_lines(session: &Session, lin: Lin, writer: u64, lines: u64) -> V
 #[test]
 fn concurrent_appends_are_atomic() {
     simulate(async || {
-        let daemons = Daemons::start(3);
+        let daemons = Daemons::start_with(3, "[blocks]\ndefragment_after_seconds = 1\n");
         daemons.form().await;
         let first = daemons.client(0).await.open_session("test").await.unwrap();
         put(&first, "log", b"begin").await;
@@ -53,10 +53,11 @@ fn concurrent_appends_are_atomic() {
             get_at(session.client(), lin, Some(snapshot.id)).await.unwrap() == expected,
             "the snapshot is unchanged"
         );
+        runtime::Clock::real().sleep(std::time::Duration::from_secs(10)).await;
         let page = session.client().list_extents(lin, 0, None).await.unwrap();
         let tails = page.extents.iter().filter(|piece| matches!(piece, FileExtent::Tail(_))).count();
         assert!(
-            page.extents.len() < 100 && tails < 40,
+            page.extents.len() < 100 && tails == 0,
             "{} extents after 279 appends, {tails} of them tails",
             page.extents.len()
         );

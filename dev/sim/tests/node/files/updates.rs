@@ -1,10 +1,11 @@
 //! Staged updates, as a mount makes them: patches, packed blocks, and what they cost on the volumes and at the site.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
+use std::time::Duration;
 
 use bytes::Bytes;
 use client::{FileUpdate, Piece, Published, Session, UPDATE_RANGES_MAX};
+use runtime::Clock;
 use types::{
     Change, Digest, FILE_TAILS_LENGTH_MAX, FileExtent, JobPhase, Lin, PolicyId, PolicySpec, Shrinkage, Timestamp,
 };
@@ -43,27 +44,35 @@ impl Fixture {
         self.seed.below(self.expected.len() as u64 / PAGE)
     }
 
-    /// Overwrites pages with one update, and returns their ranges.
-    async fn write(&mut self, pages: impl IntoIterator<Item = u64>) -> (Vec<Range<u64>>, Published) {
+    /// Overwrites pages with one update.
+    async fn write(&mut self, pages: impl IntoIterator<Item = u64>) -> Published {
         let piece = |page| Piece { offset: page * PAGE, bytes: content(self.seed.u64(), PAGE as usize).into() };
         let ranges: Vec<Piece> = pages.into_iter().map(piece).collect();
         for Piece { offset, bytes } in &ranges {
             self.expected[*offset as usize..][..bytes.len()].copy_from_slice(bytes);
         }
-        let written = ranges.iter().map(Piece::range).collect();
         let staged = self.session.stage(vec![update(self.lin, ranges)]).await.unwrap().remove(0);
-        (written, self.session.publish_update(staged).await.unwrap())
+        self.session.publish_update(staged).await.unwrap()
     }
 
-    /// Writes random pages one at a time, and defragments after every 64.
+    /// Writes random pages one at a time, and lets the node catch up after every 64.
     async fn write_randomly(&mut self, count: u64) {
         for _ in 0..count / 64 {
-            let mut written = Vec::new();
             for _ in 0..64 {
-                written.extend(self.write([self.random_page()]).await.0);
+                self.write([self.random_page()]).await;
             }
-            self.session.defragment(self.lin, written).await;
+            self.wait_for_flush().await;
         }
+    }
+
+    async fn wait_for_flush(&self) {
+        let is_flushed = || async {
+            // Many tails take several pages, of which the first has some.
+            let page = self.session.client().list_extents_up_to(self.lin, 0, 4096, None).await.unwrap();
+            let tails = page.extents.iter().filter(|extent| matches!(extent, FileExtent::Tail(_))).count();
+            if tails == 0 { Ok(()) } else { Err(format!("{tails} are left")) }
+        };
+        self.daemons.until("the tails are flushed", is_flushed).await;
     }
 
     async fn extents(&self) -> Vec<FileExtent> {
@@ -132,20 +141,17 @@ fn sustained_random_writes_cost_under_eight_times_their_size() {
 }
 
 #[test]
-fn small_overwrites_store_no_block_until_they_are_defragmented() {
+fn small_overwrites_store_no_block_until_they_are_flushed() {
     simulate(async || {
         let mut fixture = Fixture::new(4 * MIB).await;
         let before = fixture.counter("volume_puts").await;
-        let mut written = Vec::new();
         for page in [3, 400, 401, 1000] {
-            written.extend(fixture.write([page]).await.0);
+            fixture.write([page]).await;
         }
         assert_eq!(fixture.counter("volume_puts").await, before);
         fixture.assert_content().await;
-        for _ in 0..2 {
-            fixture.session.defragment(fixture.lin, written.clone()).await;
-            assert_eq!(fixture.counter("volume_puts").await, before + 1);
-        }
+        fixture.wait_for_flush().await;
+        assert_eq!(fixture.counter("volume_puts").await, before + 1);
         fixture.assert_content().await;
     });
 }
@@ -155,27 +161,29 @@ fn scattered_pages_share_blocks() {
     simulate(async || {
         let mut fixture = Fixture::new(16 * MIB).await;
         let before = fixture.counter("volume_puts").await;
-        let (written, published) = fixture.write((0..512).map(|index| index * 8)).await;
+        let published = fixture.write((0..512).map(|index| index * 8)).await;
         let extents = fixture.extents().await;
         assert!(published.extents.len() == 512 && published.extents.iter().all(|extent| extents.contains(extent)));
-        for ranges in [written[300..301].to_vec(), written] {
-            fixture.session.defragment(fixture.lin, ranges).await;
-            assert_eq!(fixture.counter("volume_puts").await, before + 2, "packed blocks are not taken for dead ones");
-        }
+        Clock::real().sleep(Duration::from_secs(10)).await;
+        assert_eq!(fixture.counter("volume_puts").await, before + 2, "packed blocks are not taken for dead ones");
         fixture.assert_content().await;
     });
 }
 
 #[test]
-fn defragmentation_takes_several_rounds_for_a_large_range() {
+fn defragmentation_takes_several_batches_for_a_large_range() {
     simulate(async || {
-        let mut fixture = Fixture::new(14 * MIB).await;
-        // A round ends after 1024 extents, and the scattered pages make 1536. Adjacent pages fill the update to its limit.
-        let pages = (0..768).map(|index| index * 3).chain(768 * 3..).take(UPDATE_RANGES_MAX);
-        let (written, _) = fixture.write(pages).await;
-        fixture.session.defragment(fixture.lin, written).await;
-        let count = fixture.extents().await.len();
-        assert!(count < 100, "{count} extents");
+        let mut fixture = Fixture::new(20 * MIB).await;
+        // A batch has 3072 extents, and these updates make 4096.
+        for first in 0..2 {
+            fixture.write((first..).step_by(2).take(UPDATE_RANGES_MAX)).await;
+        }
+        let is_merged = || async {
+            let page = fixture.session.client().list_extents_up_to(fixture.lin, 0, 4096, None).await.unwrap();
+            let count = page.extents.len();
+            if count < 16 * 128 { Ok(()) } else { Err(format!("{count} extents")) }
+        };
+        fixture.daemons.until("the windows are merged", is_merged).await;
         fixture.assert_content().await;
     });
 }
@@ -184,37 +192,18 @@ fn defragmentation_takes_several_rounds_for_a_large_range() {
 fn patch_falls_back_to_a_block_at_the_limit_on_tails() {
     simulate(async || {
         let mut fixture = Fixture::new(5 * MIB).await;
+        // One request, so that no flush comes between.
+        let patch = |(offset, bytes): (u64, &[u8])| {
+            let pieces = vec![types::Tail { offset, bytes: Bytes::copy_from_slice(bytes) }];
+            Change::Patch { lin: fixture.lin, pieces, mtime: None }
+        };
+        let full = &fixture.expected[..FILE_TAILS_LENGTH_MAX as usize];
+        let patches = (0..).step_by(32 << 10).zip(full.chunks(32 << 10)).map(patch).collect();
+        assert!(fixture.session.execute(patches).await.unwrap().iter().all(Result::is_ok));
         let pages = FILE_TAILS_LENGTH_MAX / PAGE;
-        for first in (0..pages).step_by(8) {
-            assert!(matches!(fixture.write(first..first + 8).await.1.extents[0], FileExtent::Tail(_)));
-        }
-        assert!(matches!(fixture.write([pages]).await.1.extents[..], [FileExtent::Block(_)]));
-        fixture.session.defragment(fixture.lin, std::iter::once(0..5 * MIB).collect()).await;
-        assert!(matches!(fixture.write([pages]).await.1.extents[..], [FileExtent::Tail(_)]));
-        fixture.assert_content().await;
-    });
-}
-
-#[test]
-fn defragmentation_keeps_concurrent_writes() {
-    simulate(async || {
-        let mut fixture = Fixture::new(MIB).await;
-        let session = fixture.session.clone();
-        let lin = fixture.lin;
-        let defragment = async {
-            loop {
-                session.defragment(lin, std::iter::once(0..MIB).collect()).await;
-            }
-        };
-        let write = async {
-            for _ in 0..150 {
-                fixture.write([fixture.random_page()]).await;
-            }
-        };
-        tokio::select! {
-            () = write => {}
-            () = defragment => {}
-        }
+        assert!(matches!(fixture.write([pages]).await.extents[..], [FileExtent::Block(_)]));
+        fixture.wait_for_flush().await;
+        assert!(matches!(fixture.write([pages]).await.extents[..], [FileExtent::Tail(_)]));
         fixture.assert_content().await;
     });
 }

@@ -220,8 +220,7 @@ impl Attack {
         let before = self.stat("/home/rewritten");
         let extents = vec![self.store(0, b"after!").unwrap()];
         let rewrite = Rewrite { lin, offset: 0, length: 6, as_of: before.revision, extents };
-        let Ok(Outcome::Inode(after)) = self.execute(Change::Rewrite(rewrite)) else { panic!("rejected") };
-        assert!(after.ctime > before.ctime);
+        assert_eq!(self.execute(Change::Rewrite(rewrite)), Err("not_permitted".to_owned()));
     }
 
     fn evade_quota(&mut self) {
@@ -288,7 +287,7 @@ impl Attack {
         };
         assert!(restored("other/secret") == self.secret);
         assert!(restored("home/zeros") == vec![0; self.secret.len()]);
-        assert_eq!(restored("home/rewritten"), b"after!");
+        assert_eq!(restored("home/rewritten"), b"before");
         for node in 1..=5 {
             assert_eq!(restored(&format!("home/conflict-{node}")), format!("published {node}").as_bytes());
         }
