@@ -4,6 +4,7 @@ mod appending;
 mod attribution;
 mod caching;
 mod conflicts;
+mod defragmenting;
 mod headroom;
 mod kinds;
 mod leases;

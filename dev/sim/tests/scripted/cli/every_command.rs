@@ -144,6 +144,7 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "job show JOB", &["commit", "job", "kind", "state"]),
     (1, "job list --subject daily", &["commit", "job", "phase"]),
     (1, "backup list --policy daily", &["backup", "held", "site", "time"]),
+    (1, "fs defragment --dry-run /a/tree", &["backup_bytes", "path", "rewritten_bytes", "snapshot_bytes"]),
     (1, "fs tier --kit DIR/kit /a/b", &["path", "pinned_bytes", "skipped_bytes", "tiered_bytes"]),
     (1, "fs recall /a/tree", &["path", "recalled_bytes"]),
     (1, "fs pin /a/tree", &["path", "pinned", "recalled_bytes"]),

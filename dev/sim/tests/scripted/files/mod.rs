@@ -1,6 +1,7 @@
 //! Files, through the CLI.
 
 mod commands;
+mod defragment;
 mod leases;
 mod paths;
 mod sessions;

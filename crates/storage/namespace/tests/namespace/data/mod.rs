@@ -2,6 +2,7 @@
 
 mod allocation;
 mod clones;
+mod fragmentation;
 mod holes;
 mod patches;
 mod tails;
