@@ -25,7 +25,7 @@ use self::pair::{Outage, Pair, Protocol, Role, Stage};
 use crate::checkers::updates::{self, Evidence};
 use crate::disk::files_below;
 use crate::faults::{Isolation, Kill, NodeFault, Pause};
-use crate::run::{form, pick};
+use crate::run::{SOON_COLD, form, pick};
 use crate::services::Kernels;
 use crate::workloads::Nfs;
 use crate::workloads::operator::Operator;
@@ -62,7 +62,7 @@ struct Layout {
 /// A promise was broken, a client has not recovered, or a process has panicked.
 pub fn locks(world: &World, bug: Option<Bug>) -> Result<(), Failure> {
     let seed = world.seed("plan");
-    let nodes = Nodes::prepare(world, pick(&seed, &NODES), Nfs::TABLES);
+    let nodes = Nodes::prepare(world, pick(&seed, &NODES), &format!("{SOON_COLD}{}", Nfs::TABLES));
     let run = form(world, nodes, bug)?;
     let operator = Operator::new(&run, CHECKER, Duration::ZERO);
     let address_node = export(&run, &operator)?;

@@ -1,4 +1,4 @@
-//! The users' files. Each new file is longer than all earlier ones, and its length determines its content.
+//! The users' files. Each new or extended file is longer than all earlier ones, and its content can be verified by itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -21,7 +21,23 @@ const LENGTH_STEP: usize = 500;
 pub(super) struct Files(BTreeMap<String, usize>);
 
 pub(super) fn content(length: usize) -> Vec<u8> {
-    testkit::noise(length as u64, length)
+    part(0, length)
+}
+
+/// Returns the bytes with which one edit has brought a file from `start` to `end` bytes. They begin with that end.
+fn part(start: usize, end: usize) -> Vec<u8> {
+    let noise = testkit::noise(end as u64, end - start);
+    end.to_le_bytes().into_iter().chain(noise).take(end - start).collect()
+}
+
+/// Returns whether the bytes from `start` on consist of whole parts.
+fn is_intact(bytes: &[u8], start: usize) -> bool {
+    let rest = bytes.get(start..).unwrap_or_default();
+    let end = rest.first_chunk().map(|end| usize::from_le_bytes(*end)).filter(|end| (start + 1..bytes.len()).contains(end));
+    match end {
+        Some(end) => rest.starts_with(&part(start, end)) && is_intact(bytes, end),
+        None => rest == part(start, bytes.len()),
+    }
 }
 
 impl Files {
@@ -30,7 +46,7 @@ impl Files {
         let read = |file: &Path| {
             let path = format!("/{}", file.strip_prefix(copy).expect("the file is in the copy").display());
             let bytes = fs::read(file).expect("the copy is readable");
-            if bytes != content(bytes.len()) {
+            if !is_intact(&bytes, 0) {
                 return Err(Failure::new("content", format!("{path} has bytes that nobody has written")));
             }
             Ok((path, bytes.len()))
@@ -82,6 +98,12 @@ impl States {
                 files.0.remove(&path);
                 Edit { line: format!("fs rm {path}"), input: Vec::new() }
             }
+            // This leaves tails for the defragmenter.
+            Some(length) if seed.below(2) == 0 => {
+                self.last_length += LENGTH_STEP;
+                files.0.insert(path.clone(), self.last_length);
+                Edit { line: format!("fs append {path}"), input: part(length, self.last_length) }
+            }
             _ => {
                 self.last_length += LENGTH_STEP;
                 files.0.insert(path.clone(), self.last_length);
@@ -105,6 +127,13 @@ impl States {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn file_with_a_wrong_or_missing_part_is_noticed() {
+        let file = [part(0, 500), part(500, 1500), part(1500, 2000)].concat();
+        assert!(is_intact(&file, 0) && is_intact(&content(1), 0));
+        assert!(!is_intact(&file[..1900], 0) && !is_intact(&[part(0, 500), part(1500, 2000)].concat(), 0));
+    }
 
     #[test]
     fn missing_directory_and_file_of_a_test_are_noticed() {

@@ -156,7 +156,7 @@ impl History {
         let number = self.last_number;
         let count = if self.one_in(30) { 3 } else { 1 };
         self.count(format!("cluster of {count}"));
-        let nodes = Nodes::prepare_in(&self.world, &format!("cluster{number}/"), count, "");
+        let nodes = Nodes::prepare_in(&self.world, &format!("cluster{number}/"), count, crate::run::SOON_COLD);
         let uplink = Arc::new(Uplink::new(number, &self.buckets, self.world.seed(&format!("uplink {number}"))));
         for node in 0..count {
             self.world.provide(Some(nodes.machine(node)), self.stores.behind(Arc::<Uplink>::clone(&uplink)));

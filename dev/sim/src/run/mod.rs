@@ -25,6 +25,7 @@ pub use self::backups::backups;
 pub use self::disks::disks;
 pub use self::images::images;
 pub use self::plan::FAULT_NAMES;
+pub(crate) use self::plan::SOON_COLD;
 pub use self::planted::Bug;
 pub(crate) use self::random::form;
 pub use self::random::{Length, random};
@@ -138,6 +139,7 @@ impl Run {
     /// See [`Nodes::form`].
     pub fn form_from(world: &World, nodes: Nodes) -> Result<Self, Failure> {
         let drives = (0..nodes.count()).map(|node| Drive::attach(world, nodes.machine(node))).collect();
+        world.enable_fault_point(plan::SLOW_REWRITE, 1);
         let formed = nodes.form()?;
         let shared = Shared {
             drives,

@@ -10,7 +10,7 @@ use crate::faults::{
     SlowDisk, SlowLink, Takeover,
 };
 use crate::services::{SiteFault, SiteProblem, Sites};
-use crate::workloads::{Admin, Backups, Files, Nfs, Registers, Rotations, Snapshots, Undo};
+use crate::workloads::{Admin, Backups, Files, Nfs, Overwrites, Registers, Rotations, Snapshots, Undo};
 use crate::world::STALL;
 use crate::{Fault, Run, Workload, World};
 
@@ -53,6 +53,7 @@ pub const FAULT_NAMES: &[&str] = &[
     "site-error",
     "slow-disk",
     "slow-link",
+    SLOW_REWRITE,
     "snapshot",
     "staggered-images",
     STALL,
@@ -62,6 +63,11 @@ pub const FAULT_NAMES: &[&str] = &[
     "wrong-site-bytes",
     "wrong-site-status",
 ];
+
+/// Delays every batch of the defragmenter before it commits, and so counts them.
+pub(super) const SLOW_REWRITE: &str = "slow-rewrite";
+/// The start of a table with which files go cold, and are defragmented, between their writes.
+pub(crate) const SOON_COLD: &str = "[blocks]\ndefragment_after_seconds = 2\n";
 
 /// The places in product code that can take a rare but legal path.
 pub(super) const FAULT_POINTS: &[&str] = &["dropped-idle-connection", "lost-response"];
@@ -97,6 +103,9 @@ impl Plan {
             // It has a seed of its own, so that it does not change the other choices.
             if world.seed("has-undo").below(3) == 0 {
                 plan.workloads.push(|run| Box::new(Undo::new(run)));
+            }
+            if world.seed("has-overwrites").below(2) == 0 {
+                plan.workloads.push(|run| Box::new(Overwrites::new(run)));
             }
         }
         if seed.below(3) == 0 {
@@ -152,7 +161,7 @@ fn faults() -> Vec<Box<dyn Fault>> {
 /// Small segments and logs make a short run reach compaction and Raft snapshots. The lease also sets the length of a quarantine.
 pub(super) fn tables(seed: &Seed) -> String {
     format!(
-        "[blocks]\nsegment_mib = {}\n[metadata]\n{}\n[sessions]\nlease_seconds = {}\n",
+        "{SOON_COLD}segment_mib = {}\n[metadata]\n{}\n[sessions]\nlease_seconds = {}\n",
         pick(seed, &[1, 1, 4]),
         pick(
             seed,

@@ -31,6 +31,8 @@ pub enum Bug {
     UnfencedWrite,
     /// A standby keeps the settings that were made during its test
     KeptTestSettings,
+    /// A rewrite ignores a write that came after it had read the range
+    BlindRewrite,
     /// A mount that has lost its leases discards its change log
     DiscardedLog,
     /// A cluster that has lost the end of its history issues the same IDs again
@@ -72,6 +74,7 @@ impl Bug {
             Self::LateRemoval => Some("planted-late-removal"),
             Self::UnfencedWrite => Some("planted-unfenced-write"),
             Self::KeptTestSettings => Some("planted-kept-test-settings"),
+            Self::BlindRewrite => Some("planted-blind-rewrite"),
             Self::DiscardedLog => Some("planted-discarded-log"),
             Self::RepeatedIds => Some("planted-repeated-ids"),
             Self::RotationRace => Some("planted-rotation-race"),

@@ -21,8 +21,12 @@ const OLD_FILES: usize = 3;
 const CHANGES_MAX: usize = 12;
 const THINK_TIME: Duration = Duration::from_secs(4);
 const LIMIT: Duration = Duration::from_mins(5);
-const OLD: &str = "old";
 const NEW: &str = "new";
+
+/// Returns the content of the old files. An append takes it out of the inode, and so to the defragmenter.
+fn old() -> String {
+    "old".repeat(types::INLINE_LENGTH_MAX / 3)
+}
 
 /// The workload. Each command has a file of its own, because a failed one may or may not have taken effect.
 pub struct Undo {
@@ -82,18 +86,18 @@ impl User {
     /// Returns the content that each name must have after the undo, or `None` if it must not exist.
     fn expected(&self) -> BTreeMap<String, Option<String>> {
         let mut files: BTreeMap<_, _> =
-            (0..OLD_FILES).map(|number| (self.file(number), Some(OLD.to_owned()))).collect();
+            (0..OLD_FILES).map(|number| (self.file(number), Some(old()))).collect();
         for (number, change) in self.changes.iter().enumerate() {
             let file = self.file(number);
             let moved = format!("{file}.moved");
             match change.kind {
                 _ if self.name == UNDONE => {
-                    files.extend([(file, (number < OLD_FILES).then(|| OLD.to_owned())), (moved, None)])
+                    files.extend([(file, (number < OLD_FILES).then(old)), (moved, None)])
                 }
                 _ if !change.is_acknowledged => drop(files.remove(&file)),
-                Kind::Append => files.extend([(file, Some(format!("{OLD}{NEW}")))]),
+                Kind::Append => files.extend([(file, Some(old() + NEW))]),
                 Kind::Put => files.extend([(file, Some(NEW.to_owned()))]),
-                Kind::Rename => files.extend([(file, None), (moved, Some(OLD.to_owned()))]),
+                Kind::Rename => files.extend([(file, None), (moved, Some(old()))]),
                 Kind::Remove => files.extend([(file, None)]),
             }
         }
@@ -151,7 +155,7 @@ impl Workload for Undo {
             let create = format!("user create {} --role client --export {OFFICE} --run-as 0:0", user.name);
             self.operator.insist(&create, &[])?;
             for number in 0..OLD_FILES {
-                self.operator.insist(&format!("fs put - /{OFFICE}/{}", user.file(number)), OLD.as_bytes())?;
+                self.operator.insist(&format!("fs put - /{OFFICE}/{}", user.file(number)), old().as_bytes())?;
             }
         }
         self.operator.require(&format!("snapshot create {SNAPSHOT}")).map(drop)
@@ -178,8 +182,10 @@ impl Workload for Undo {
         self.check_files()
     }
 
-    /// The files are too small to have blocks, but the snapshots keep those of other workloads.
     fn remove_data(&mut self, _: &Run) -> Result<bool, Failure> {
+        for entry in self.operator.insist(&format!("fs ls /{OFFICE}"), &[])?.rows() {
+            self.operator.delete(&format!("fs rm /{OFFICE}/{}", text(&entry, "name")))?;
+        }
         let snapshots = self.operator.insist("snapshot list", &[])?.rows();
         let names = snapshots.iter().map(|row| text(row, "name"));
         for name in names.filter(|name| *name == SNAPSHOT || name.starts_with("before-rollback-")) {

@@ -4,6 +4,7 @@
 //! lost race leaves only orphans of that session.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use block::Encoded;
 use blockstore::volumes::Requester;
@@ -29,6 +30,8 @@ use crate::{ClusterError, ReplicatedState, Result};
 const READS_MAX: usize = 16;
 /// A block is read whole if at least one part in this many of it moves.
 const WHOLE_READ_DIVISOR: u64 = 4;
+/// Lets the writes of a simulation come between a read and its rewrite, as they do on a busy cluster.
+const SIMULATED_DELAY: Duration = Duration::from_millis(400);
 /// A put has at most this many blocks.
 const PUT_BLOCKS: usize = 4;
 /// Each session places its blocks as if they were this many bytes, or one stripe, further into the file than the previous one's.
@@ -165,6 +168,9 @@ impl Rewriter {
         failures: &mut BTreeMap<Lin, ClusterError>,
     ) -> Result<()> {
         let mut extents = self.store(session, blocks, failures).await?;
+        if runtime::host::fault_point("slow-rewrite") {
+            self.state.clock.sleep(SIMULATED_DELAY).await;
+        }
         let mut rewrites = Vec::new();
         for (index, file) in files.iter().enumerate() {
             let is_planted = runtime::host::fault_point("planted-blind-rewrite");
