@@ -33,7 +33,8 @@ fn part(start: usize, end: usize) -> Vec<u8> {
 /// Returns whether the bytes from `start` on consist of whole parts.
 fn is_intact(bytes: &[u8], start: usize) -> bool {
     let rest = bytes.get(start..).unwrap_or_default();
-    let end = rest.first_chunk().map(|end| usize::from_le_bytes(*end)).filter(|end| (start + 1..bytes.len()).contains(end));
+    let end =
+        rest.first_chunk().map(|end| usize::from_le_bytes(*end)).filter(|end| (start + 1..bytes.len()).contains(end));
     match end {
         Some(end) => rest.starts_with(&part(start, end)) && is_intact(bytes, end),
         None => rest == part(start, bytes.len()),

@@ -74,7 +74,8 @@ impl Workload for Overwrites {
     fn start(&mut self, run: &Run) -> Result<(), Failure> {
         let lin = run.ask(CHECKER, 0, LIMIT, |client| async move {
             let session = client.open_session(CHECKER).await?;
-            let mut writer = session.write_file(Create::new(Lin::ROOT, name(FILE), NewInode::new(FileKind::File, 0o644)));
+            let mut writer =
+                session.write_file(Create::new(Lin::ROOT, name(FILE), NewInode::new(FileKind::File, 0o644)));
             let bytes: Vec<u8> = (0..PAGES).flat_map(|page| content(page, 1)).collect();
             Box::pin(writer.write(0, &bytes)).await?;
             let lin = Box::pin(writer.finish()).await?.lin;
@@ -94,7 +95,12 @@ impl Workload for Overwrites {
     fn check(&mut self, run: &Run) -> Result<(), Failure> {
         self.writer.take().expect("the workload has started").kill(|| ());
         let model = Rc::clone(&self.model);
-        run.ask(CHECKER, run.any_node(), LIMIT, move |client| async move { Ok(Box::pin(model.verify(&client)).await?) })?;
+        run.ask(
+            CHECKER,
+            run.any_node(),
+            LIMIT,
+            move |client| async move { Ok(Box::pin(model.verify(&client)).await?) },
+        )?;
         self.tick(run)
     }
 
@@ -125,7 +131,11 @@ impl Model {
             }
         };
         Box::pin(self.verify(session.client())).await?;
-        if self.seed.below(6) == 0 { Box::pin(self.discard(session)).await } else { Box::pin(self.write(session)).await }
+        if self.seed.below(6) == 0 {
+            Box::pin(self.discard(session)).await
+        } else {
+            Box::pin(self.write(session)).await
+        }
     }
 
     async fn write(&self, session: &Session) -> Result<(), ClientError> {
@@ -135,7 +145,8 @@ impl Model {
         let pages: BTreeSet<usize> = (0..count).map(|_| self.seed.below(PAGES as u64) as usize).collect();
         let piece = |page: &usize| Piece { offset: (page * PAGE) as u64, bytes: content(*page, version).into() };
         let ranges = pages.iter().map(piece).collect();
-        let update = FileUpdate { lin: self.lin.get(), created_in: None, ranges, mtime: Timestamp::default(), attributes: None };
+        let update =
+            FileUpdate { lin: self.lin.get(), created_in: None, ranges, mtime: Timestamp::default(), attributes: None };
         for staged in Box::pin(session.stage(vec![update])).await? {
             self.change(&pages, version, Box::pin(session.publish_update(staged))).await?;
         }
@@ -146,7 +157,8 @@ impl Model {
         let first = self.seed.below(PAGES as u64) as usize;
         let pages: BTreeSet<usize> = (first..PAGES).take(1 + self.seed.below(PAGES as u64 / 2) as usize).collect();
         let (offset, length) = ((first * PAGE) as u64, (pages.len() * PAGE) as u64);
-        self.change(&pages, HOLE, Box::pin(session.clear_range(self.lin.get(), offset, length, Clearing::KeepLength))).await
+        self.change(&pages, HOLE, Box::pin(session.clear_range(self.lin.get(), offset, length, Clearing::KeepLength)))
+            .await
     }
 
     /// Records a change before it is attempted, because it may be cancelled.
@@ -176,7 +188,9 @@ impl Model {
         }
         for (index, (found, page)) in file.chunks(PAGE).zip(self.pages.borrow().iter()).enumerate() {
             if !page.uncertain.iter().chain([&page.acknowledged]).any(|version| content(index, *version) == found) {
-                self.misread.borrow_mut().get_or_insert_with(|| format!("page {index} is none of the versions {page:?}"));
+                self.misread
+                    .borrow_mut()
+                    .get_or_insert_with(|| format!("page {index} is none of the versions {page:?}"));
             }
         }
         Ok(())

@@ -85,15 +85,12 @@ impl User {
 
     /// Returns the content that each name must have after the undo, or `None` if it must not exist.
     fn expected(&self) -> BTreeMap<String, Option<String>> {
-        let mut files: BTreeMap<_, _> =
-            (0..OLD_FILES).map(|number| (self.file(number), Some(old()))).collect();
+        let mut files: BTreeMap<_, _> = (0..OLD_FILES).map(|number| (self.file(number), Some(old()))).collect();
         for (number, change) in self.changes.iter().enumerate() {
             let file = self.file(number);
             let moved = format!("{file}.moved");
             match change.kind {
-                _ if self.name == UNDONE => {
-                    files.extend([(file, (number < OLD_FILES).then(old)), (moved, None)])
-                }
+                _ if self.name == UNDONE => files.extend([(file, (number < OLD_FILES).then(old)), (moved, None)]),
                 _ if !change.is_acknowledged => drop(files.remove(&file)),
                 Kind::Append => files.extend([(file, Some(old() + NEW))]),
                 Kind::Put => files.extend([(file, Some(NEW.to_owned()))]),

@@ -56,7 +56,8 @@ impl Image {
         for Piece { offset, bytes } in &ranges {
             self.expected[*offset as usize..][..bytes.len()].copy_from_slice(bytes);
         }
-        let update = FileUpdate { lin: self.lin, created_in: None, ranges, mtime: Timestamp::default(), attributes: None };
+        let update =
+            FileUpdate { lin: self.lin, created_in: None, ranges, mtime: Timestamp::default(), attributes: None };
         let staged = self.session.stage(vec![update]).await.unwrap().remove(0);
         self.session.publish_update(staged).await.unwrap();
     }
@@ -85,7 +86,8 @@ impl Image {
     async fn shape(&self) -> Shape {
         let extents = self.extents().await;
         let data = extents.iter().map(|extent| extent.end() - extent.offset()).sum::<u64>() as f64;
-        let blocks: BTreeMap<_, _> = block_extents(&extents).map(|extent| (extent.block, extent.block_length)).collect();
+        let blocks: BTreeMap<_, _> =
+            block_extents(&extents).map(|extent| (extent.block, extent.block_length)).collect();
         Shape {
             extents_per_mib: extents.len() as f64 * MIB as f64 / data,
             block_bytes_per_byte: blocks.into_values().map(f64::from).sum::<f64>() / data,
@@ -243,7 +245,8 @@ fn mount_keeps_its_lease_and_reads_on_after_the_old_blocks_are_gone() {
         image.session.write_at(image.lin, 0, image.expected.clone().into(), None).await.unwrap();
         image.age(64).await;
         let (client, front_end) = (image.daemons.client(0).await, FrontEnd::Mount(LeaseMode::Exclusive));
-        let vfs = Box::pin(Vfs::new(client, "test".to_owned(), front_end, Clock::real(), Tasks::new("test"))).await.unwrap();
+        let vfs =
+            Box::pin(Vfs::new(client, "test".to_owned(), front_end, Clock::real(), Tasks::new("test"))).await.unwrap();
         let node = vfs.lookup(Node::head(Lin::ROOT), &name("image")).await.unwrap().node;
         let (_, file) = vfs.open(node, OpenMode::Read).await.unwrap();
         vfs.read(&file, 10 * PAGE, PAGE as u32).await.unwrap();

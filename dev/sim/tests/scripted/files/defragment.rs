@@ -27,7 +27,12 @@ fn command_exceeds_the_budget_and_says_what_that_costs() {
         }
         sleep(Duration::from_secs(10));
         assert_eq!(extents(&cli, "/vms"), PIECES as u64, "first writes earn no budget");
-        cli.all_ok(&["fs clone /vms/disk /clone", "policy create daily --site cloud /vms", "backup run daily", "snapshot create before"]);
+        cli.all_ok(&[
+            "fs clone /vms/disk /clone",
+            "policy create daily --site cloud /vms",
+            "backup run daily",
+            "snapshot create before",
+        ]);
 
         let estimate = cli.json("fs defragment --dry-run /vms");
         for cost in ["rewritten_bytes", "snapshot_bytes", "unshared_bytes", "backup_bytes"] {
@@ -37,7 +42,12 @@ fn command_exceeds_the_budget_and_says_what_that_costs() {
         assert_eq!(extents(&cli, "/vms"), PIECES as u64);
 
         let output = cli.run("fs defragment /vms");
-        assert!(output.code == Some(0) && output.stderr.contains("will rewrite") && output.stderr.contains("snapshots keep"), "{output}");
+        assert!(
+            output.code == Some(0)
+                && output.stderr.contains("will rewrite")
+                && output.stderr.contains("snapshots keep"),
+            "{output}"
+        );
         assert_eq!([extents(&cli, "/vms"), extents(&cli, "/clone")], [1, PIECES as u64]);
         assert!(cli.bytes("fs cat /vms/disk") == content);
         assert!(cli.ok("fs defragment /vms").contains("nothing to defragment"));

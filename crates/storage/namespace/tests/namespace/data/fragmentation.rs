@@ -44,7 +44,8 @@ fn overwrites_and_discards_earn_the_budget_that_rewrites_of_blocks_spend() {
     assert_eq!(budget(&fixture), 3000, "tails are free");
     rewrite(&mut fixture, lin, extent(session, 3, 4000, 2000));
     assert_eq!(budget(&fixture), 1000);
-    let discard = |offset| Change::ClearRange { lin, offset, length: 10_000, clearing: Clearing::KeepLength, mtime: None };
+    let discard =
+        |offset| Change::ClearRange { lin, offset, length: 10_000, clearing: Clearing::KeepLength, mtime: None };
     for _ in 0..2 {
         fixture.change(discard(100_000)).unwrap();
         assert_eq!(budget(&fixture), 31_000, "a hole earns nothing");
@@ -58,7 +59,8 @@ fn overwrites_and_discards_earn_the_budget_that_rewrites_of_blocks_spend() {
 fn clone_earns_nothing_and_shares_its_blocks() {
     let (mut fixture, session, from) = image();
     let block = extent(session, 1, 0, 1).extent.block;
-    let is_shared = |fixture: &Fixture| fixture.view().is_used_beyond(block, from, &Region::at(from, 0).range()).unwrap();
+    let is_shared =
+        |fixture: &Fixture| fixture.view().is_used_beyond(block, from, &Region::at(from, 0).range()).unwrap();
     let to = fixture.file(Lin::ROOT, "clone");
     fixture.write(to, Content::Extents(vec![extent(session, 2, 0, 1 << 20)])).unwrap();
     assert!(!is_shared(&fixture));
@@ -77,7 +79,10 @@ fn writes_name_their_regions_and_windows_but_rewrites_do_not() {
     assert_eq!(regions(&fixture), [Region::at(lin, 0), Region::at(lin, 512 * MIB)]);
     assert!(earlier.take_writes().windows.is_empty(), "that view cannot read them yet");
     let windows = fixture.view().take_writes().windows;
-    assert_eq!(Vec::from_iter(windows.iter().map(|window| (window.offset, window.has_tails))), [(0, true), (1000 * MIB, true)]);
+    assert_eq!(
+        Vec::from_iter(windows.iter().map(|window| (window.offset, window.has_tails))),
+        [(0, true), (1000 * MIB, true)]
+    );
 }
 
 #[test]
