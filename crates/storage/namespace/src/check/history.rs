@@ -11,9 +11,10 @@ use super::set_checksum::bucket_of;
 use super::{Checker, INODE_NOT_UPDATED};
 use crate::error::Result;
 use crate::schema::family::Family;
-use crate::schema::keys::{ChangedKey, DeadKey, Key as _, KeyRange};
+use crate::schema::keys::{ChangedKey, DeadKey, ExtentKey, Key as _, KeyRange};
 use crate::schema::rows::{ChangedRow, Stamped};
 use crate::schema::tables::{Changes, Deadlist, Inodes, Snapshots, Versioned};
+use crate::snapshot::filled::REGION_LENGTH;
 use crate::storage::{
     HISTORIES, Read as _, ReadPoint, Rows, Version, decode_key, decode_row, history_key, revision_of,
     split_history_key, version,
@@ -77,7 +78,7 @@ impl Checker<'_> {
         Ok(())
     }
 
-    /// Checks that each deadlist entry names a dead row, under the newest snapshot that sees it.
+    /// Checks that each deadlist entry names a dead row, under the newest snapshot that sees it, or a filled region.
     pub(super) fn deadlist(&mut self) -> Result<()> {
         for row in self.rows.all::<Deadlist>() {
             let (key, _) = row?;
@@ -85,6 +86,13 @@ impl Checker<'_> {
             let snapshot = self.rows.row::<Snapshots>(&key.snapshot)?;
             self.expect(snapshot.is_some(), Family::Deadlist, &bytes, "snapshot does not exist");
             self.expect(key.birth.0 <= key.snapshot.0, Family::Deadlist, &bytes, "row is newer than the snapshot");
+            if key.family == Family::Extent {
+                let start: ExtentKey = decode_key(Family::Deadlist, &key.key)?;
+                let is_aligned = start.offset > 0 && start.offset.is_multiple_of(REGION_LENGTH);
+                let is_region = is_aligned && start.content.since == key.birth;
+                self.expect(is_region, Family::Deadlist, &bytes, "entry does not name a region of a file");
+                continue;
+            }
             let death = self.death(&key)?;
             self.expect(death.is_some(), Family::Deadlist, &bytes, "entry does not name a dead row");
             let outlived = death.is_none_or(|death| key.snapshot.0 < death.0);

@@ -207,6 +207,7 @@ impl Transaction<'_> {
         }
         *self.added_extents.entry(key.content.lin).or_default() += 1;
         self.growth.entry(key.content).or_default().added.add(&row);
+        self.note_added(key, end_of(key.offset, &row))?;
         self.put_version::<Extents>(&key, row)
     }
 
@@ -218,6 +219,7 @@ impl Transaction<'_> {
         self.growth.entry(key.content).or_default().dropped.add(row);
         if death == self.revision() {
             *self.added_extents.entry(key.content.lin).or_default() -= 1;
+            self.note_dropped(key, end_of(key.offset, row))?;
         }
         if self.delete_version_as_of::<Extents>(&key, death)? == Retired::Gone {
             self.release_extent(key, row);

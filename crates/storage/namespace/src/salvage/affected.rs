@@ -77,8 +77,8 @@ impl Stores<'_> {
         let snapshots = self.copy.all::<Snapshots>().collect::<Result<BTreeMap<_, _>, _>>()?;
         for row in self.copy.all::<Deadlist>() {
             let (dead, _) = row?;
-            // Tombstones are rebuilt.
-            if dead.family != Family::Changed
+            // Tombstones are rebuilt, and filled regions have no row.
+            if crate::storage::HISTORIES.contains(&dead.family)
                 && unreadable.contains_key(&dead.family)
                 && !self.recover(dead.family, &history_key(&dead.key, dead.birth))?
             {

@@ -8,6 +8,7 @@
 #![deny(clippy::wildcard_enum_match_arm, reason = "this module decides what is deleted")]
 
 mod change_index;
+pub mod filled;
 mod final_permissions;
 pub mod pins;
 mod table;
@@ -104,6 +105,10 @@ fn drop_row(tx: &mut Transaction<'_>, key: DeadKey, older: Option<SnapshotId>) -
     tx.delete::<Deadlist>(&key);
     if let Some(snapshot) = older.filter(|older| key.birth.0 <= older.0) {
         tx.put::<Deadlist>(&DeadKey { snapshot, ..key }, &Present);
+        return Ok(1);
+    }
+    // The entry of a filled region names no row.
+    if key.family == Family::Extent {
         return Ok(1);
     }
     if key.family == Family::Changed {

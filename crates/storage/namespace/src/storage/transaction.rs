@@ -88,6 +88,8 @@ pub struct Transaction<'a> {
     pub has_level_4: Option<bool>,
     /// How the operation has fragmented its file, until it saves the inode.
     pub churn: crate::fs::fragmentation::Churn,
+    /// The starts and ends of the extents that the operation has dropped; see [`crate::snapshot::filled`].
+    pub dropped_ranges: BTreeMap<crate::schema::keys::ExtentKey, u64>,
     /// The blocks that the operation publishes without replicas; see [`types::Import`].
     pub imported: BTreeMap<types::BlockId, crate::blocks::location::Imported>,
     /// The session that issued the operation; `None` for internal operations.
@@ -140,6 +142,7 @@ impl<'a> Transaction<'a> {
             growth: BTreeMap::new(),
             has_level_4: None,
             churn: crate::fs::fragmentation::Churn::default(),
+            dropped_ranges: BTreeMap::new(),
             imported: BTreeMap::new(),
             caller: None,
             caller_uid: None,
@@ -185,6 +188,7 @@ impl<'a> Transaction<'a> {
         self.added_extents.clear();
         self.growth.clear();
         self.churn = crate::fs::fragmentation::Churn::default();
+        self.dropped_ranges.clear();
         self.imported.clear();
         self.budget.begin();
         self.progress.revision = self.progress.revision.next();
@@ -233,6 +237,7 @@ impl<'a> Transaction<'a> {
         self.several_pools = None;
         self.opened_sessions = 0;
         self.released.clear();
+        self.dropped_ranges.clear();
         self.added_extents.clear();
         self.growth.clear();
         self.has_level_4 = None;

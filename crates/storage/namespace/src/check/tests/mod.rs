@@ -208,10 +208,11 @@ fn detects_invalid_deadlist_entry() {
         key: fixture.changed(fixture.file).encode(),
         birth: Revision(fixture.file.0),
     };
-    let of_the_head = DeadKey { family: Family::Extent, ..dead.clone() };
+    let of_the_head = DeadKey { family: Family::Inode, ..dead.clone() };
     let wrong = [
         (living, "entry does not name a dead row"),
         (of_the_head, "entry does not name a dead row"),
+        (DeadKey { family: Family::Extent, ..dead.clone() }, "entry does not name a region"),
         (DeadKey { snapshot: SnapshotId(999), ..dead.clone() }, "snapshot does not exist"),
         (DeadKey { birth: Revision(dead.birth.0 - 1), ..dead.clone() }, "entry does not name a dead row"),
         (DeadKey { snapshot: fixture.second, ..dead.clone() }, "row died before the snapshot was taken"),
