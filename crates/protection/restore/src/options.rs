@@ -25,7 +25,8 @@ pub struct RestoreOptions {
     pub window_files: usize,
     /// Files per window that have several extents. Only these stay open while their data is fetched.
     pub window_open_files: usize,
-    /// Approximate bytes of file data per window. A window holds only their locations in memory.
+    /// Approximate bytes of blocks per window. A window holds only their locations in memory. Within a file it ends at a multiple
+    /// of this, which should be a multiple of the 512 MiB within which clients pack scattered writes.
     pub window_bytes: u64,
     /// The limits on requests.
     pub reads: ReadOptions,

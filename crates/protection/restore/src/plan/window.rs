@@ -1,8 +1,9 @@
 //! Splits the selected files into windows of bounded size.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use repo::{BackupInfo, ExtentRecord, InodeRecord};
+use repo::{BackupInfo, ExtentRecord, InodeRecord, KeyedDigest};
 use types::{FileKind, Lin};
 
 use super::{Inodes, Plan, Selected};
@@ -58,7 +59,9 @@ pub struct Window {
     pub failures: Vec<(RelativePath, &'static str)>,
     /// Number of parts with several extents.
     open_files: usize,
-    /// Bytes of file data.
+    /// The blocks of which some extent uses only a part.
+    partly_used: BTreeSet<KeyedDigest>,
+    /// Bytes of the blocks to read.
     bytes: u64,
     /// Approximate bytes of memory.
     memory: usize,
@@ -127,14 +130,12 @@ impl<'a> Windows<'a> {
     async fn add_file(&mut self, window: &mut Window, file: Arc<PlannedFile>, mut next: Option<Extent>) -> Result<()> {
         let mut part = Part { file, extents: Vec::new(), is_first: false, is_last: true };
         while let Some((offset, extent)) = next {
-            if window.is_full(self.options) && !part.extents.is_empty() {
+            if part.extents.last().is_some_and(|(last, _)| window.ends_between(*last, offset, self.options)) {
                 part.is_last = false;
                 self.open = Some((part.file.clone(), (offset, extent)));
                 break;
             }
-            window.bytes += u64::from(extent.location.plain_length);
-            // Once in the part, and twice in its range.
-            window.memory += 3 * size_of::<ExtentRecord>();
+            window.count(&extent);
             part.extents.push((offset, extent));
             next = self.inodes.rows.extent(part.file.lin).await?;
         }
@@ -147,6 +148,23 @@ impl<'a> Windows<'a> {
 impl Window {
     const fn len(&self) -> usize {
         self.parts.len() + self.directories.len() + self.others.len() + self.failures.len() + self.unreadable.len()
+    }
+
+    fn count(&mut self, extent: &ExtentRecord) {
+        let block_length = extent.location.plain_length;
+        if extent.length == block_length || self.partly_used.insert(extent.digest) {
+            self.bytes += u64::from(block_length);
+        }
+        // Once in the part, and twice in its range.
+        self.memory += 3 * size_of::<ExtentRecord>();
+    }
+
+    /// Returns whether it ends between two extents of a file, at the offsets `last` and `next`. If memory allows, that is at a multiple
+    /// of its length. The blocks that pack scattered writes do not reach across one, and so are downloaded only once.
+    fn ends_between(&self, last: u64, next: u64, options: &RestoreOptions) -> bool {
+        let is_at_boundary = last.checked_div(options.window_bytes) != next.checked_div(options.window_bytes);
+        let is_nearly_full = self.bytes >= options.window_bytes || self.memory >= WINDOW_MEMORY_MAX / 2;
+        self.memory >= WINDOW_MEMORY_MAX || (is_at_boundary && is_nearly_full)
     }
 
     const fn is_full(&self, options: &RestoreOptions) -> bool {
