@@ -1,5 +1,6 @@
 //! Groups nominated inodes into work units. Deterministic: the same sequence of inodes yields the same units.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -9,6 +10,10 @@ use super::{Item, Unit};
 
 /// Maximum ranges per file. Bounds the plan for sparse files, which can be 8 EiB long.
 const RANGES_MAX: u64 = 4096;
+/// A block that packs scattered writes lies within this many aligned ranges: 512 MiB by default.
+const RANGES_PER_SPAN: u64 = 2;
+/// Maximum items for the changes within one range or span. More are joined, because it is then faster to compare what lies between.
+const CHANGES_MAX: usize = 2000;
 
 /// Size limits for work units.
 #[derive(Clone, Copy, Debug)]
@@ -37,6 +42,9 @@ pub struct Nomination {
     pub bytes: u64,
     /// The replica nodes of its first block; empty if it has no blocks.
     pub replicas: Vec<NodeId>,
+    /// Whether it seems to have had random writes. Each span of such a file stays in one unit, or every worker that got a part
+    /// would upload the same packed blocks.
+    pub is_scattered: bool,
 }
 
 /// Builds units from nominations in directory order.
@@ -58,8 +66,8 @@ impl UnitBuilder {
 
     /// Adds a nomination and returns the units that it completes.
     pub fn push(&mut self, nomination: &Nomination) -> Vec<Unit> {
-        let Nomination { lin, bytes, ref replicas } = *nomination;
-        let range_length = self.options.range_length.max(bytes.div_ceil(RANGES_MAX));
+        let Nomination { lin, bytes, ref replicas, .. } = *nomination;
+        let range_length = self.range_length(nomination);
         if bytes <= range_length {
             return self.add(Item::whole(lin), bytes, replicas).into_iter().collect();
         }
@@ -72,23 +80,27 @@ impl UnitBuilder {
 
     /// Like [`Self::push`], for a file of which only the metadata and the sorted, disjoint `changed` ranges can differ.
     pub fn push_ranges(&mut self, nomination: &Nomination, changed: &[Range<u64>]) -> Vec<Unit> {
-        let Nomination { lin, bytes, ref replicas } = *nomination;
-        let range_length = self.options.range_length.max(bytes.div_ceil(RANGES_MAX));
-        let mut units = Vec::new();
+        let Nomination { lin, bytes, ref replicas, .. } = *nomination;
+        let range_length = self.range_length(nomination);
         if changed.first().is_none_or(|first| first.start > 0) {
-            units.extend(self.add(Item { lin, from: 0, until: Some(0) }, 0, replicas));
+            self.append(Item { lin, from: 0, until: Some(0) }, 0, replicas);
         }
-        for range in changed {
-            let mut from = range.start;
-            while from < range.end {
-                // A file that has been truncated may be much shorter than its ranges.
-                let until = if from < bytes { range.end.min(from.saturating_add(range_length)) } else { range.end };
-                let length = until.min(bytes).saturating_sub(from);
-                units.extend(self.add(Item { lin, from, until: Some(until) }, length, replicas));
-                from = until;
+        let pieces = split(changed, range_length, bytes);
+        let mut units = Vec::new();
+        for together in pieces.chunk_by(|one, next| one.start / range_length == next.start / range_length) {
+            for Range { start: from, end: until } in join_nearest(together, CHANGES_MAX) {
+                self.append(Item { lin, from, until: Some(until) }, until.min(bytes).saturating_sub(from), replicas);
             }
+            units.extend(self.flush_if_full());
         }
+        units.extend(self.flush_if_full());
         units
+    }
+
+    /// Returns the bytes of the aligned ranges into which a file is divided.
+    fn range_length(&self, file: &Nomination) -> u64 {
+        let least = self.options.range_length.saturating_mul(if file.is_scattered { RANGES_PER_SPAN } else { 1 });
+        file.bytes.div_ceil(RANGES_MAX).max(1).next_multiple_of(least)
     }
 
     /// Returns the final, partial unit.
@@ -97,12 +109,20 @@ impl UnitBuilder {
     }
 
     fn add(&mut self, item: Item, bytes: u64, replicas: &[NodeId]) -> Option<Unit> {
+        self.append(item, bytes, replicas);
+        self.flush_if_full()
+    }
+
+    fn append(&mut self, item: Item, bytes: u64, replicas: &[NodeId]) {
         self.items.push(item);
         self.bytes = self.bytes.saturating_add(bytes);
         for node in replicas {
             let stored = self.bytes_by_node.entry(*node).or_default();
             *stored = stored.saturating_add(bytes);
         }
+    }
+
+    fn flush_if_full(&mut self) -> Option<Unit> {
         let full = self.bytes >= self.options.bytes_target || self.items.len() >= self.options.items_max;
         if full { self.flush() } else { None }
     }
@@ -130,6 +150,31 @@ impl UnitBuilder {
     }
 }
 
+/// Splits ranges at the multiples of `length`, up to the end of a file of `size` bytes. A file that has been truncated may be much
+/// shorter than its ranges.
+fn split(ranges: &[Range<u64>], length: u64, size: u64) -> Vec<Range<u64>> {
+    let mut pieces = Vec::new();
+    for range in ranges {
+        let mut from = range.start;
+        while from < range.end {
+            let until =
+                if from < size { range.end.min((from - from % length).saturating_add(length)) } else { range.end };
+            pieces.push(from..until);
+            from = until;
+        }
+    }
+    pieces
+}
+
+/// Joins sorted, disjoint ranges across their shortest gaps, until at most `limit` are left.
+fn join_nearest(ranges: &[Range<u64>], limit: usize) -> Vec<Range<u64>> {
+    let mut gaps: Vec<_> = ranges.iter().zip(ranges.iter().skip(1)).map(|(one, next)| next.start - one.end).collect();
+    gaps.sort_unstable_by_key(|gap| Reverse(*gap));
+    let longest = gaps.get(limit - 1).copied().unwrap_or_default();
+    let groups = ranges.chunk_by(|one, next| next.start - one.end <= longest);
+    groups.filter_map(|group| Some(group.first()?.start..group.last()?.end)).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -137,7 +182,7 @@ mod tests {
     const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
     fn nominate(lin: u64, bytes: u64, replicas: &[NodeId]) -> Nomination {
-        Nomination { lin: Lin(lin), bytes, replicas: replicas.to_vec() }
+        Nomination { lin: Lin(lin), bytes, replicas: replicas.to_vec(), is_scattered: false }
     }
 
     fn build(options: UnitOptions, nominations: &[Nomination]) -> Vec<Unit> {
@@ -164,6 +209,22 @@ mod tests {
         let ranges: Vec<_> = units.iter().flat_map(|unit| &unit.items).map(|item| (item.from, item.until)).collect();
         assert_eq!(ranges, [(0, Some(4000)), (4000, Some(8000)), (8000, None)]);
         assert_eq!(units.iter().map(|unit| unit.bytes).sum::<u64>(), 9000);
+    }
+
+    #[test]
+    fn each_span_of_a_scattered_file_stays_in_one_unit() {
+        let options = UnitOptions { bytes_target: 1000, range_length: 40_000, items_max: 10 };
+        let file = Nomination { is_scattered: true, ..nominate(5, 160_000, &NODES) };
+        let ends = |units: &[Unit]| Vec::from_iter(units.iter().map(|unit| unit.items.last().unwrap().until));
+        assert_eq!(ends(&build(options, std::slice::from_ref(&file))), [Some(80_000), None]);
+
+        // The first span has too many changes for an item each, in pairs.
+        let pairs = (0..2000).flat_map(|pair| [pair * 30..pair * 30 + 5, pair * 30 + 6..pair * 30 + 10]);
+        let changed: Vec<_> = pairs.chain([100_000..101_000, 120_000..121_000]).collect();
+        let units = UnitBuilder::new(options, &NODES).push_ranges(&file, &changed);
+        assert_eq!(ends(&units), [Some(59_980), Some(121_000)]);
+        assert_eq!([units[0].items.len(), units[1].items.len()], [2000, 2]);
+        assert_eq!(units[0].items[1], Item { lin: Lin(5), from: 30, until: Some(40) });
     }
 
     #[test]

@@ -6,7 +6,7 @@
 //!
 //! No inode is nominated twice, without keeping a visited set: walks skip what the index covers, and take a hard-linked
 //! file at its first affected name. The same snapshots yield the same units, so a new coordinator can skip finished
-//! ones. Workers compute the actual differences. Of a large file they get only the ranges that have changed, if those are known.
+//! ones. Workers compute the actual differences. Of a large or fragmented file they get only the ranges that have changed, if those are known.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -17,12 +17,17 @@ use types::{FileKind, Job, Lin, Name, NodeId, PgId, PolicyTarget, ReplicaState, 
 
 use super::membership::FirstLinks;
 use super::tree::{Descent, Visit, walk};
-use super::{Membership, Nomination, Result, Unit, UnitBuilder, UnitOptions, resolve_roots};
+use super::{Membership, Nomination, Piece, Result, Unit, UnitBuilder, UnitOptions, resolve_roots};
 
 /// Change index rows read per page.
 const PAGE: usize = 4096;
 /// A file with more extents is planned by its size, whatever its holes.
 const SPARSE_EXTENTS_MAX: usize = 1024;
+/// A file with at most this many extents is compared whole, unless it is longer than a range. That is faster than asking each
+/// snapshot for its changes.
+const FEW_EXTENTS: usize = 64;
+/// A file of up to this many bytes counts as having few extents.
+const SMALL_LENGTH_MAX: u64 = 256 << 10;
 /// Nominations sorted per batch: about 32 MiB.
 const BATCH: usize = 1 << 18;
 /// With this fault point, rescoped directories are not walked. The simulator enables it only to test its checkers.
@@ -71,6 +76,16 @@ struct Candidate {
     bytes: u64,
     /// Whether both sets contain it, and the base has all of its extents.
     is_incremental: bool,
+}
+
+/// What the first extents of a file show.
+struct Sample {
+    /// The bytes to plan. A long file with little data is not split, or creating empty files of 8 EiB would add thousands of
+    /// units each.
+    bytes: u64,
+    has_many_extents: bool,
+    /// See [`Nomination::is_scattered`].
+    is_scattered: bool,
 }
 
 impl<'a> Planner<'a> {
@@ -267,18 +282,25 @@ impl<'a> Planner<'a> {
         batch.into_iter().try_for_each(|candidate| self.push(candidate.lin, candidate.bytes, candidate.is_incremental))
     }
 
-    /// Returns the bytes to plan for a file. A long one with little data is not split, or creating empty files of 8 EiB would
-    /// add thousands of units each.
-    fn content_length(&self, lin: Lin, size: u64) -> Result<u64, Failure> {
-        if size <= self.range_length {
-            return Ok(size);
+    /// Looks at the first extents of a file of `size` bytes, if they can affect its units.
+    fn sample(&self, lin: Lin, size: u64, is_incremental: bool) -> Result<Sample, Failure> {
+        let is_long = size > self.range_length;
+        let may_use_ranges = is_incremental && size > SMALL_LENGTH_MAX;
+        if !is_long && !may_use_ranges {
+            return Ok(Sample { bytes: size, has_many_extents: false, is_scattered: false });
         }
-        let first = self.now.view().list_extents(lin, 0, SPARSE_EXTENTS_MAX)?;
+        let limit = if is_long { SPARSE_EXTENTS_MAX } else { FEW_EXTENTS + 1 };
+        let first = self.now.view().list_extents(lin, 0, limit)?;
         let data = match first.since {
             Some(_) => first.extents.iter().map(|extent| extent.end() - extent.offset()).sum(),
             None => size.min(types::INLINE_LENGTH_MAX as u64),
         };
-        Ok(if first.next.is_none() && data <= self.range_length { data } else { size })
+        let is_partial = |piece: &Piece| matches!(piece, Piece::Block(extent) if extent.length < extent.block_length);
+        Ok(Sample {
+            bytes: if is_long && first.next.is_none() && data <= self.range_length { data } else { size },
+            has_many_extents: first.extents.len() > FEW_EXTENTS,
+            is_scattered: first.extents.iter().any(is_partial),
+        })
     }
 
     /// Returns the ranges of a file that may differ from the base, if they are known
@@ -288,14 +310,17 @@ impl<'a> Planner<'a> {
     }
 
     fn push(&mut self, lin: Lin, size: u64, is_incremental: bool) -> Result<()> {
-        let bytes = self.content_length(lin, size)?;
+        let Sample { bytes, has_many_extents, is_scattered } = self.sample(lin, size, is_incremental)?;
         let replicas = if bytes == 0 { Vec::new() } else { self.replicas.of(self.now.view(), lin)? };
         self.totals.lins += 1;
-        let changed = if is_incremental && bytes > self.range_length { self.changed_ranges(lin)? } else { None };
-        let nomination = Nomination { lin, bytes, replicas };
+        let uses_ranges = is_incremental && (bytes > self.range_length || has_many_extents);
+        let changed = if uses_ranges { self.changed_ranges(lin)? } else { None };
         let units = match changed {
-            Some(ranges) => self.builder.push_ranges(&nomination, &ranges),
-            None => self.builder.push(&nomination),
+            Some(ranges) => {
+                let is_scattered = is_scattered || ranges.len() > 1;
+                self.builder.push_ranges(&Nomination { lin, bytes: size, replicas, is_scattered }, &ranges)
+            }
+            None => self.builder.push(&Nomination { lin, bytes, replicas, is_scattered }),
         };
         for unit in units {
             self.totals.count(&unit);

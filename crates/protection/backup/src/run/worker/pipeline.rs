@@ -2,6 +2,7 @@
 
 #![deny(clippy::wildcard_enum_match_arm, reason = "this module decides what is backed up")]
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -13,7 +14,7 @@ use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 use repo::{MemberCodec, Writer};
 use site::Retry;
 use tokio::sync::mpsc::{self, Receiver, Sender};
-use types::{Digest, ErrorKind, Extent, Lin};
+use types::{BlockId, Digest, ErrorKind, Extent, Lin};
 
 use super::diff::{Batch, Differ, Difference};
 use super::packer::{Content, Loaded, Packed, Packer};
@@ -26,6 +27,8 @@ use crate::run::dedup::ResumedBlocks;
 const BATCH_DIFFERENCES: usize = 512;
 /// Approximate plain bytes per batch. About five batches are in memory at a time.
 const BATCH_BYTES: u64 = 8 << 20;
+/// Maximum pieces that wait for the others of their block: 512 MiB of writes of 4 KiB, in about 25 MiB of memory.
+const HELD_MAX: usize = 1 << 17;
 /// Queue depth between stages.
 const BATCHES_WAITING: usize = 1;
 /// Retries of a block whose replicas are offline: about 15 seconds, enough for a node to restart.
@@ -164,30 +167,78 @@ fn verify(extent: &Extent, stored: &Bytes) -> Option<Bytes> {
 
 /// Computes a unit's differences and sends them in batches.
 pub(crate) fn find(differ: &mut Differ, unit: &Unit, sender: &Sender<Batch>) -> Result<()> {
-    let mut batch = Vec::new();
-    let mut bytes = 0;
+    let mut batcher = Batcher { sender, batch: Vec::new(), bytes: 0, held: Vec::new(), ranks: HashMap::new() };
     differ.read_ahead(&unit.items);
     for item in &unit.items {
-        differ.diff(*item, &mut |difference| {
-            bytes += match &difference {
-                Difference::Piece { piece: Piece::Block(extent), .. } => u64::from(extent.block_length),
-                Difference::Piece { piece: Piece::Tail(tail), .. } => tail.bytes.len() as u64,
-                Difference::Inode { record: Some(record), .. } => {
-                    record.xattrs.iter().map(|(name, value)| (name.len() + value.len()) as u64).sum()
-                }
-                Difference::Inode { record: None, .. } | Difference::Entry { .. } | Difference::PieceRemoved { .. } => {
-                    0
-                }
-            };
-            batch.push(difference);
-            if batch.len() < BATCH_DIFFERENCES && bytes < BATCH_BYTES {
-                return Ok(());
-            }
-            bytes = 0;
-            runtime::send_blocking(sender, std::mem::take(&mut batch)).map_err(|_| WorkerError::Stopped)
-        })?;
+        differ.diff(*item, &mut |difference| batcher.push(difference))?;
     }
-    if batch.is_empty() { Ok(()) } else { runtime::send_blocking(sender, batch).map_err(|_| WorkerError::Stopped) }
+    batcher.release()?;
+    batcher.send()
+}
+
+/// Collects differences into batches. It holds back the pieces that use only a part of their block, and sends those of each block
+/// together. After random writes they lie far apart in their file, and each would read its whole block again.
+struct Batcher<'a> {
+    sender: &'a Sender<Batch>,
+    batch: Batch,
+    /// The memory that the batch takes once its blocks are loaded.
+    bytes: u64,
+    /// The pieces that are held back, each with the rank of its block.
+    held: Vec<(usize, Difference)>,
+    /// The order in which their blocks first occurred.
+    ranks: HashMap<BlockId, usize>,
+}
+
+impl Batcher<'_> {
+    fn push(&mut self, difference: Difference) -> Result<()> {
+        if let Difference::Piece { piece: Piece::Block(extent), .. } = &difference
+            && extent.length < extent.block_length
+        {
+            let next = self.ranks.len();
+            let rank = *self.ranks.entry(extent.block).or_insert(next);
+            self.held.push((rank, difference));
+            return if self.held.len() < HELD_MAX { Ok(()) } else { self.release() };
+        }
+        self.add(loaded_length(&difference), difference)
+    }
+
+    fn release(&mut self) -> Result<()> {
+        let mut held = std::mem::take(&mut self.held);
+        held.sort_by_key(|(rank, _)| *rank);
+        self.ranks.clear();
+        let mut last = None;
+        for (rank, difference) in held {
+            let is_repeated = last.replace(rank) == Some(rank);
+            self.add(if is_repeated { 0 } else { loaded_length(&difference) }, difference)?;
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, bytes: u64, difference: Difference) -> Result<()> {
+        self.bytes += bytes;
+        self.batch.push(difference);
+        if self.batch.len() < BATCH_DIFFERENCES && self.bytes < BATCH_BYTES { Ok(()) } else { self.send() }
+    }
+
+    fn send(&mut self) -> Result<()> {
+        if self.batch.is_empty() {
+            return Ok(());
+        }
+        self.bytes = 0;
+        runtime::send_blocking(self.sender, std::mem::take(&mut self.batch)).map_err(|_| WorkerError::Stopped)
+    }
+}
+
+/// Returns the bytes of data that come with a difference.
+fn loaded_length(difference: &Difference) -> u64 {
+    match difference {
+        Difference::Piece { piece: Piece::Block(extent), .. } => u64::from(extent.block_length),
+        Difference::Piece { piece: Piece::Tail(tail), .. } => tail.bytes.len() as u64,
+        Difference::Inode { record: Some(record), .. } => {
+            record.xattrs.iter().map(|(name, value)| (name.len() + value.len()) as u64).sum()
+        }
+        Difference::Inode { record: None, .. } | Difference::Entry { .. } | Difference::PieceRemoved { .. } => 0,
+    }
 }
 
 /// Packs a batch, and returns the objects that it filled.
@@ -287,6 +338,36 @@ mod tests {
     use super::*;
     use crate::fixture::Fixture;
     use crate::plan::{Item, Membership};
+
+    #[test]
+    fn pieces_of_a_block_are_sent_together() {
+        let (sender, mut found) = mpsc::channel(8);
+        let mut batcher =
+            Batcher { sender: &sender, batch: Vec::new(), bytes: 0, held: Vec::new(), ranks: HashMap::new() };
+        for index in 0..300 {
+            let block = BlockId { sequence: 9 - index % 3, ..BlockId::default() };
+            let (offset, length, block_offset, block_length) = (index * 4096, 4096, 0, 1 << 20);
+            let extent = Extent {
+                offset,
+                length,
+                block,
+                block_offset,
+                block_length,
+                digest: Digest::default(),
+                pg: types::PgId(1),
+            };
+            batcher.push(Difference::Piece { lin: Lin(2), size: 1 << 30, piece: Piece::Block(extent) }).unwrap();
+        }
+        batcher.release().and_then(|()| batcher.send()).unwrap();
+        let block = |difference| {
+            let Difference::Piece { piece: Piece::Block(extent), .. } = difference else { panic!("no block") };
+            extent.block.sequence
+        };
+        let mut blocks: Vec<_> = found.try_recv().unwrap().into_iter().map(block).collect();
+        assert_eq!(blocks.len(), 300, "three blocks fit into one batch");
+        blocks.dedup();
+        assert_eq!(blocks, [9, 8, 7]);
+    }
 
     #[test]
     fn unit_takes_no_lookup_for_each_file() {
