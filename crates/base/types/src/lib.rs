@@ -38,7 +38,7 @@ pub use audit::{
     Action, AuditEvent, AuditRecord, AuditTruncation, Auditor, Author, Observation, Occurrences, Principal,
 };
 pub use backup::credentials::{SiteCredentials, SiteIdentity};
-pub use backup::import::{Anchor, Import, ImportLock, ImportStep};
+pub use backup::import::{Anchor, ExtentSource, Import, ImportLock, ImportStep, SharedExtent};
 pub use backup::job::{CommitReference, CommitTicket, Job, JobPhase, JobTotals, ObjectReport, Shrinkage};
 pub use backup::maintenance::{Maintenance, MaintenanceStep};
 pub use backup::policy::{

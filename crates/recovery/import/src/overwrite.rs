@@ -24,7 +24,7 @@ pub async fn compare(restorer: &Restorer, job: &mut Job, repository: &Repository
     let plan = Plan::build(restorer, job, 0, repository).await?;
     let mut estimate = None;
     if stage == PathStage::DryRun {
-        let transfer = copy::Transfer { context, job, backup: &backup, fallbacks: &[] };
+        let transfer = copy::Transfer { context, job, backup: &backup, fallbacks: &[], originals: &plan.originals };
         let summary = Box::pin(transfer.remaining(&plan)).await?;
         let archived = summary.archived(backup.site()).await.map_err(RepoError::from)?;
         estimate = Some(summary.estimate(backup.site(), &archived, job.download.limit).await);

@@ -192,7 +192,7 @@ impl Runner<'_> {
                 let workers: Vec<_> = (0..WORKERS).map(|index| self.recall(self.worker(index), job)).collect();
                 try_join_all(workers).await.map(drop)
             }
-            _ if self.claim(job, self.worker(0)).await?.is_none() => Ok(()),
+            _ if self.claim(job, self.worker(0), &[]).await?.is_none() => Ok(()),
             // Only a command ends a test.
             Work::Test => standby::withdrawals::during(self.context, job, std::future::pending()).await,
             Work::Revert | Work::EndTest => Box::pin(standby::revert(self.restorer, self.id)).await,
@@ -271,7 +271,7 @@ impl Runner<'_> {
     }
 
     async fn recall(&self, worker: Worker, job: &Job) -> Result<()> {
-        while let Some(unit) = self.claim(job, worker).await? {
+        while let Some(unit) = self.claim(job, worker, &[]).await? {
             let report = Box::pin(recall::files(self.context, job.recall_range(unit))).await?;
             self.update(job, |job| job.complete(worker, unit, &report)).await?;
         }
@@ -325,7 +325,13 @@ impl Runner<'_> {
         if job.work() == Work::Copy(index) {
             let fallbacks = self.grant(&job).await?.fallbacks(&self.context.clock);
             self.failed = Shutdown::new();
-            let transfer = Transfer { context: self.context, job: &job, backup: &backup, fallbacks: &fallbacks };
+            let transfer = Transfer {
+                context: self.context,
+                job: &job,
+                backup: &backup,
+                fallbacks: &fallbacks,
+                originals: &plan.originals,
+            };
             let work = |index| self.work(self.worker(index), transfer, &plan, committed);
             let workers: Vec<_> = (0..WORKERS).map(|index| self.stop_on_error(work(index))).collect();
             Box::pin(self.thaw_if_due(transfer, &plan)).await?;
@@ -387,7 +393,8 @@ impl Runner<'_> {
 
     async fn work(&self, worker: Worker, transfer: Transfer<'_>, plan: &Plan, repository: &Repository) -> Result<()> {
         let job = transfer.job;
-        while let Some(claimed) = self.failed.unless_cancelled(Box::pin(self.claim(job, worker))).await {
+        while let Some(claimed) = self.failed.unless_cancelled(Box::pin(self.claim(job, worker, &plan.barriers))).await
+        {
             let Some(unit) = claimed? else { break };
             if unit == 0 {
                 Box::pin(self.attach_lists(job)).await?;
@@ -459,11 +466,12 @@ impl Runner<'_> {
     }
 
     /// Waits for a unit. Returns `None` once the job has left the stage, or no unit is left in it.
-    async fn claim(&self, job: &Job, worker: Worker) -> Result<Option<u64>> {
+    async fn claim(&self, job: &Job, worker: Worker, barriers: &[u64]) -> Result<Option<u64>> {
         let is_online = |node| node == worker.node || self.context.host.is_online(node);
         let mut delay = POLL_BUSY;
         loop {
-            let claim = |job: &mut Job| (!job.queue.is_done()).then(|| job.queue.claim(worker, is_online));
+            let claim =
+                |job: &mut Job| (!job.queue.is_done()).then(|| job.queue.claim_within(barriers, worker, is_online));
             match self.update(job, claim).await?.flatten() {
                 Some(None) => self.context.clock.sleep(delay).await,
                 claimed => return Ok(claimed.flatten()),

@@ -17,9 +17,9 @@ use types::{
 
 use crate::copy::PARTS_IN_FLIGHT;
 use crate::job::{Job, Scope};
-use crate::plan::{Plan, UNIT_BYTES};
+use crate::plan::{Originals, Plan, Seen, UNIT_BYTES};
 use crate::runner::WORKERS;
-use crate::standby::clones::{BlockIndex, Position};
+use crate::standby::clones::Position;
 use crate::{ImportContext, ImportError, Result};
 
 /// Blocks that are looked up on the previous volumes at a time.
@@ -97,8 +97,7 @@ pub async fn check_recovery(
     if released.is_some() && job.scope.is_instant() {
         return Err(cannot_reuse_instantly(previous_bytes));
     }
-    let clones = job.standby().map(|_| BlockIndex::default());
-    let mut reuse = Reuse { previous: released, pending: Vec::new(), bytes: 0, clones };
+    let mut reuse = Reuse { previous: released, pending: Vec::new(), bytes: 0, originals: Originals::default() };
     let demand = match Box::pin(measure(recovered_backups(job, from, saved)?, &mut reuse)).await {
         // The copy stage reports the damage, and recovers the other policies.
         Err(error) if error.is_damage() => return Ok(()),
@@ -212,10 +211,10 @@ struct Reuse<'a> {
     previous: Option<&'a PreviousBlocks>,
     /// Blocks to look up.
     pending: Vec<Digest>,
-    /// The size of their replicas and shards. A block that files share counts for each, so this errs on the high side.
+    /// The size of their replicas and shards. A block may count more than once, so this errs on the high side.
     bytes: u64,
-    /// The blocks counted so far, for a standby, which stores each only once.
-    clones: Option<BlockIndex>,
+    /// The blocks counted so far.
+    originals: Originals,
 }
 
 impl Reuse<'_> {
@@ -295,14 +294,14 @@ impl<'a> Files<'a> {
     async fn count(&mut self, row: InodeRow, demand: &mut Demand, reuse: &mut Reuse<'_>) -> Result<()> {
         let Some(file) = row.inode.filter(|inode| inode.kind == FileKind::File) else { return Ok(()) };
         while let Some((offset, extent)) = self.rows.extent(row.lin).await? {
-            if reuse.clones.as_mut().is_some_and(|seen| seen.is_repeated(&extent, Position { lin: row.lin, offset })) {
+            let seen = reuse.originals.add(&file, Position { lin: row.lin, offset }, &extent);
+            if matches!(seen, Seen::InOther(_)) {
                 continue;
             }
-            let is_large = extent.length >= ErasurePolicy::BLOCK_LENGTH_MIN;
+            let is_large = extent.location.plain_length >= ErasurePolicy::BLOCK_LENGTH_MIN;
             let total = if is_large { &mut demand.large } else { &mut demand.small };
             *total = total.saturating_add(stored_bytes(&file, &extent));
-            // A part of a block is stored under another digest, so the block stays until the end.
-            if reuse.previous.is_some() && extent.length == extent.location.plain_length {
+            if reuse.previous.is_some() && seen == Seen::Nowhere {
                 reuse.add(self.backup.keys().unkeyed(&extent.digest)).await?;
             }
         }

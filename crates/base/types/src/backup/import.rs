@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{Lin, Name, NewExtent, NewInode, PolicyId, Record, SessionId, Site, Target, Timestamp};
+use crate::{Digest, Lin, Name, NewExtent, NewInode, PolicyId, Record, SessionId, Site, SnapshotId, Target, Timestamp};
 
 /// A record that exists while a restore job runs. Deleting it fences the job's workers.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -64,6 +64,9 @@ pub enum ImportStep {
         ctime: Timestamp,
         /// What keeps it alive.
         anchor: Anchor,
+        /// Further extents of a regular file.
+        #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+        shared: Vec<SharedExtent>,
     },
     /// Extends a file that has no name yet.
     Extend {
@@ -75,6 +78,9 @@ pub enum ImportStep {
         to: u64,
         /// The data between the two.
         extents: Vec<NewExtent>,
+        /// Further extents between the two.
+        #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+        shared: Vec<SharedExtent>,
     },
     /// Adds the extended attributes that an inode lacks.
     AddXattrs {
@@ -108,6 +114,33 @@ pub enum ImportStep {
     },
     /// Changes what a standby has imported before.
     Standby(crate::StandbyStep),
+}
+
+/// An imported extent whose block another extent has. That may be a new one of the same step. The step is rejected with
+/// [`RangeChanged`](crate::OperationError::RangeChanged) unless the source has a block with this digest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SharedExtent {
+    /// The offset in the file, in bytes.
+    pub offset: u64,
+    /// The length in bytes.
+    pub length: u32,
+    /// The offset within the block's uncompressed bytes. The source may use another part of the block.
+    pub block_offset: u32,
+    /// The digest of the whole block.
+    pub digest: Digest,
+    /// The other extent.
+    pub source: ExtentSource,
+}
+
+/// Names a published extent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExtentSource {
+    /// Its file.
+    pub lin: Lin,
+    /// The snapshot that sees it; `None` for the live file.
+    pub snapshot: Option<SnapshotId>,
+    /// The offset at which it starts, in bytes.
+    pub offset: u64,
 }
 
 /// What keeps an imported inode alive.

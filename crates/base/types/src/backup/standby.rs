@@ -133,6 +133,9 @@ pub enum StandbyStep {
         dropped: Vec<u64>,
         /// New extents, which replace all that they overlap, or the entire content.
         content: Content,
+        /// Further extents, which also replace all that they overlap.
+        #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+        shared: Vec<crate::SharedExtent>,
     },
     /// Takes a snapshot, even if the head is not settled. Returns [`Outcome::Snapshot`](crate::Outcome::Snapshot).
     Snapshot {

@@ -4,9 +4,11 @@
 //! is complete; if its worker dies, the next one continues it. No reader ever sees a part of a file.
 
 pub mod fetch;
+mod parts;
 mod postponed;
 mod reuse;
 pub mod session;
+mod store;
 mod versions;
 
 use std::collections::BTreeSet;
@@ -17,18 +19,19 @@ use futures::stream::FuturesOrdered;
 use namespace::View;
 use parking_lot::Mutex;
 use placement::PlacementKey;
-use repo::{Backup, BlockReader, ExtentRecord, ExtentRow, Fallback, InodeRecord, RepoError, RowStream};
+use repo::{Backup, BlockReader, Fallback, InodeRecord, RepoError};
 use runtime::Shutdown;
 use types::problem::{Remedy, Span, Text};
 use types::{
-    Anchor, AttributeChanges, Change, Content, ErrorKind, FileKind, INLINE_LENGTH_MAX, ImportStep, Lin, NewInode,
-    Operation, text,
+    Anchor, AttributeChanges, Change, Content, ErrorKind, FileKind, ImportStep, Lin, NewInode, Operation, text,
 };
 
-use self::fetch::{Payload, Wanted, read_options};
-use self::session::{NewBlock, Publisher};
-use crate::job::{Job, PathFailure, Report, Scope};
-use crate::plan::{Data, Item, UNIT_BYTES, UNIT_ROWS};
+use self::fetch::read_options;
+use self::parts::{Part, Parts, SPAN_LENGTH, WINDOW_ROWS_MAX};
+use self::session::Publisher;
+use self::store::Stored;
+use crate::job::{Job, PathFailure, Report};
+use crate::plan::{Data, Item, Originals};
 use crate::{ImportContext, ImportError, Result, in_place, overwrite};
 
 /// Smaller files use the placement group of their directory (docs/protocols/storage-data.md#block-integrity).
@@ -38,11 +41,6 @@ pub const XATTRS_PER_STEP: usize = 16;
 /// Parts of a large file in flight.
 pub const PARTS_IN_FLIGHT: usize = 2;
 
-/// An extent with its offset in the file.
-type Extent = (u64, ExtentRecord);
-/// Some extents of an item.
-type Part<'a> = (&'a Item, &'a [Extent]);
-
 /// What a job copies from.
 #[derive(Clone, Copy)]
 pub struct Transfer<'a> {
@@ -50,14 +48,15 @@ pub struct Transfer<'a> {
     pub job: &'a Job,
     pub backup: &'a Backup,
     pub fallbacks: &'a [Fallback],
+    pub originals: &'a Originals,
 }
 
 /// Restores the items of a unit. Running it again does no harm. Returns `None` if `stop` has interrupted it.
 pub async fn run(transfer: Transfer<'_>, unit: u64, items: Vec<Item>, stop: &Shutdown) -> Result<Option<Report>> {
-    let Transfer { context, job, backup, fallbacks } = transfer;
+    let Transfer { context, job, backup, fallbacks, originals } = transfer;
     let reader = BlockReader::new(backup.clone(), fallbacks.to_vec(), read_options());
     let session = Publisher::open(context, job).await?;
-    let copier = Copier { context, job, backup, reader, costs: Mutex::default(), unit, session };
+    let copier = Copier { context, job, backup, originals, reader, costs: Mutex::default(), unit, session };
     let result = tokio::select! {
         biased;
         result = stop.unless_cancelled(Box::pin(copier.restore(&items))) => result,
@@ -77,6 +76,7 @@ struct Copier<'a> {
     context: &'a ImportContext,
     job: &'a Job,
     backup: &'a Backup,
+    originals: &'a Originals,
     reader: BlockReader,
     /// The requests so far.
     costs: Mutex<Report>,
@@ -96,14 +96,16 @@ impl Copier<'_> {
     /// Returns the failure of each item, if any.
     async fn restore(&self, items: &[Item]) -> Result<Vec<Option<PathFailure>>> {
         let found = find(self.context, self.job, items).await?;
-        let mut parts = Vec::with_capacity(items.len());
-        for (item, found) in items.iter().zip(&found) {
-            parts.push((item, if *found == Found::Complete { &[][..] } else { item.extents() }));
-        }
-        let contents = self.store(&parts).await?;
+        let part_of = |(item, found): (&Item, &Found)| match found {
+            Found::Complete => Part::default(),
+            Found::Prefix(_) => Part::of(item, &self.job.scope),
+        };
+        let parts: Vec<_> = items.iter().zip(&found).map(part_of).collect();
+        let listed: Vec<_> = items.iter().zip(&parts).collect();
+        let stored = Box::pin(self.store(&listed)).await?;
         let mut steps = Vec::new();
         let mut failures = Vec::new();
-        for ((item, found), content) in items.iter().zip(found).zip(contents) {
+        for (((item, part), found), stored) in listed.into_iter().zip(found).zip(stored) {
             if let Some(lin) = Item::existing(item.lin).filter(|_| self.job.scope.overwrites()) {
                 failures
                     .push(overwrite::update_directory(self.context, lin, &item.inode).await?.as_ref().map(rejected));
@@ -116,9 +118,11 @@ impl Copier<'_> {
                     Err(PathFailure::Rejected(ErrorKind::Conflict, reason))
                 }
                 (_, Found::Complete) => Ok(None),
-                (Data::Listed(_), _) => content.map(|content| Some(self.create(item, content, true))),
+                (Data::Listed(_), _) => stored
+                    .and_then(|stored| stored.complete(part, self.job.lin(item.lin)))
+                    .map(|stored| Some(self.create(item, stored, true))),
                 (Data::Large(source), Found::Prefix(length)) => {
-                    self.write_large(item, *source, length).await?.map(|()| None)
+                    Box::pin(self.write_large(item, *source, length)).await?.map(|()| None)
                 }
                 (Data::Unreadable, _) => Err(PathFailure::Unreadable),
             };
@@ -132,85 +136,54 @@ impl Copier<'_> {
         Ok(failures.into_iter().zip(rejections).map(|(failure, rejection)| failure.or(rejection)).collect())
     }
 
-    /// Copies data from the repository into blocks, and returns the content of each part.
-    async fn store(&self, parts: &[Part<'_>]) -> Result<Vec<Result<Content, PathFailure>>> {
-        let is_wanted = |(_, extent): &&(u64, ExtentRecord)| !self.job.scope.defers(extent);
-        let mut wanted = Vec::new();
-        let mut contents = Vec::new();
-        for (item, extents) in parts {
-            let is_inline = matches!(item.extents(), [(0, only)] if only.length as usize <= INLINE_LENGTH_MAX);
-            wanted.extend(extents.iter().filter(is_wanted).map(|&(_, extent)| Wanted { extent, is_inline }));
-            contents.push(match self.defer(extents).await {
-                Err(error) if error.is_damage() => Err(PathFailure::Damaged(error.to_string())),
-                deferred => Ok(Content::Extents(deferred?)),
-            });
-        }
-        let (fetched, costs) = Box::pin(self.reuse_or_fetch(parts, wanted)).await?;
-        self.costs.lock().add(&costs);
-        let mut fetched = fetched.into_iter();
-        let mut blocks = Vec::new();
-        let mut owners = Vec::new();
-        for (index, ((item, extents), content)) in parts.iter().zip(&mut contents).enumerate() {
-            let offsets: Vec<_> = extents.iter().filter(is_wanted).map(|(offset, _)| *offset).collect();
-            let payloads: Vec<_> = fetched.by_ref().take(offsets.len()).collect();
-            let payloads = payloads.into_iter().collect::<Result<Vec<_>, _>>().unwrap_or_else(|failure| {
-                *content = Err(failure);
-                Vec::new()
-            });
-            let lin = self.job.lin(item.lin);
-            let parent = item.links.first().map(|(parent, _)| self.job.lin(*parent));
-            for (offset, payload) in offsets.into_iter().zip(payloads) {
-                match payload {
-                    Payload::Inline(bytes) => *content = Ok(Content::Inline(bytes)),
-                    Payload::Block(encoded) => {
-                        blocks.push(NewBlock { offset, key: placement(lin, parent, item.inode.size, offset), encoded });
-                        owners.push(index);
-                    }
-                }
-            }
-        }
-        for (index, extent) in owners.into_iter().zip(self.session.put(blocks).await?) {
-            if let Some(Ok(Content::Extents(extents))) = contents.get_mut(index) {
-                extents.push(extent);
-            }
-        }
-        Ok(contents.into_iter().map(|content| content.map(normalize)).collect())
-    }
-
     /// Writes a file without a name, continuing after the first `written` bytes.
     async fn write_large(&self, item: &Item, source: Lin, mut written: u64) -> Result<Result<(), PathFailure>> {
-        if let Some(rejection) = self.apply(self.create(item, Content::Empty, false)).await? {
+        if let Some(rejection) = self.apply(self.create(item, Stored::default(), false)).await? {
             return Ok(Err(rejection));
         }
         let lin = self.job.lin(item.lin);
-        let start = written;
-        let mut bytes = 0;
-        let mut rows = self.backup.extents_of(source).await?;
-        let mut parts = FuturesOrdered::new();
+        let mut progress = written;
+        let mut parts = Box::pin(self.remaining_parts(source, lin, written)).await?;
+        let mut storing = FuturesOrdered::new();
         loop {
-            while parts.len() < PARTS_IN_FLIGHT
-                && let Some(extents) = next_part(&mut rows, start, &self.job.scope).await?
+            while storing.len() < PARTS_IN_FLIGHT
+                && let Some(part) = parts.next().await?
             {
-                parts.push_back(async move { self.store(&[(item, &extents)]).await });
+                storing.push_back(Box::pin(self.store_part(item, part)));
             }
-            let extents = match parts.next().await.transpose()?.and_then(|mut contents| contents.pop()) {
-                Some(Ok(Content::Extents(extents))) => extents,
-                Some(Err(failure)) => return Ok(Err(failure)),
-                Some(Ok(_)) | None => Vec::new(),
+            let Some((part, stored)) = storing.next().await.transpose()? else { break };
+            let Stored { extents, shared, .. } = match stored.and_then(|stored| stored.complete(&part, lin)) {
+                Ok(stored) => stored,
+                Err(failure) => return Ok(Err(failure)),
             };
-            let end = extents.last().map(|last| last.extent.offset.saturating_add(last.extent.length.into()));
-            bytes += extents.iter().map(|new| u64::from(new.extent.length)).sum::<u64>();
-            let to = end.unwrap_or(item.inode.size);
-            if let Some(rejection) = self.apply(ImportStep::Extend { lin, from: written, to, extents }).await? {
+            let extend = ImportStep::Extend { lin, from: written, to: part.end, extents, shared };
+            if let Some(rejection) = self.apply(extend).await? {
                 return Ok(Err(rejection));
             }
-            if end.is_none() {
-                return Ok(Ok(()));
-            }
-            written = to;
-            let progress = start.saturating_add(bytes).min(item.bytes);
+            written = part.end;
+            progress = progress.saturating_add(part.bytes).min(item.bytes);
             self.context.update(self.job.id, |job| job.queue.set_progress(self.unit, progress)).await?;
         }
+        let last =
+            ImportStep::Extend { lin, from: written, to: item.inode.size, extents: Vec::new(), shared: Vec::new() };
+        Ok(self.apply(last).await?.map_or(Ok(()), Err))
+    }
+
+    async fn store_part(&self, item: &Item, part: Part) -> Result<(Part, Result<Stored, PathFailure>)> {
+        let stored = self.store(&[(item, &part)]).await?.pop();
+        Ok((part, stored.expect("each part has a result")))
+    }
+
+    /// Returns the parts of the file `source` in the backup that the file `lin` lacks, which has its first `written` bytes.
+    async fn remaining_parts(&self, source: Lin, lin: Lin, written: u64) -> Result<Parts<'_>> {
+        let mut parts = Parts::new(self.backup.extents_of(source).await?, written, &self.job.scope);
+        if written > 0 {
+            let from = written.saturating_sub(SPAN_LENGTH);
+            for present in self.context.state.read(move |view| view.extents(lin, from, WINDOW_ROWS_MAX)).await? {
+                parts.add_present(self.backup.keys().keyed(&present.extent.digest), &present.extent);
+            }
+        }
+        Ok(parts)
     }
 
     async fn apply(&self, step: ImportStep) -> Result<Option<PathFailure>> {
@@ -230,13 +203,20 @@ impl Copier<'_> {
     }
 
     /// Returns the step that creates an item: under its first name if it is complete, and otherwise empty and unnamed.
-    fn create(&self, item: &Item, content: Content, is_complete: bool) -> ImportStep {
+    fn create(&self, item: &Item, mut stored: Stored, is_complete: bool) -> ImportStep {
+        let content = stored.take_content();
         let inode = NewInode { size: if is_complete { item.inode.size } else { 0 }, ..new_inode(&item.inode, content) };
         let anchor = match item.links.first().filter(|_| is_complete) {
             Some((parent, name)) => Anchor::Entry(self.job.lin(*parent), name.clone()),
             None => Anchor::Handle(self.session.id),
         };
-        ImportStep::Create { lin: self.job.lin(item.lin), inode, ctime: item.inode.ctime, anchor }
+        ImportStep::Create {
+            lin: self.job.lin(item.lin),
+            inode,
+            ctime: item.inode.ctime,
+            anchor,
+            shared: stored.shared,
+        }
     }
 
     /// Returns `create`, if given, and the steps that add the remaining attributes and names.
@@ -354,32 +334,4 @@ pub fn placement(lin: Lin, parent: Option<Lin>, size: u64, offset: u64) -> Place
         Some(parent) => PlacementKey::of_file(lin, offset).owned_by(parent),
         None => PlacementKey::of_file(lin, offset),
     }
-}
-
-/// Sorts extents by their offsets. Only a regular file may have a list of them, even an empty one.
-fn normalize(content: Content) -> Content {
-    match content {
-        Content::Extents(extents) if extents.is_empty() => Content::Empty,
-        Content::Extents(mut extents) => {
-            extents.sort_by_key(|new| new.extent.offset);
-            Content::Extents(extents)
-        }
-        other => other,
-    }
-}
-
-/// Reads the next part of a large file, skipping the extents before `start`.
-async fn next_part(rows: &mut RowStream<ExtentRow>, start: u64, scope: &Scope) -> Result<Option<Vec<Extent>>> {
-    let mut extents = Vec::new();
-    let mut bytes = 0;
-    while bytes < UNIT_BYTES
-        && extents.len() < UNIT_ROWS
-        && let Some(row) = rows.next().await?
-    {
-        if let Some(extent) = row.extent.filter(|_| row.offset >= start) {
-            bytes += scope.download_length(&extent);
-            extents.push((row.offset, extent));
-        }
-    }
-    Ok((!extents.is_empty()).then_some(extents))
 }

@@ -1,39 +1,28 @@
 //! Data that a unit does not download: the tiered blocks of an instant recovery
 //! (docs/protocols/protection-backups.md#instant-recovery), and what is only counted, for a thaw or a dry run.
 
-use std::collections::BTreeMap;
-
 use repo::{BlockAddress, BlockRow, ExtentRecord, ObjectRow, RepoError};
 use restore::Summary;
 use types::{CloudCopy, Extent, NewExtent, PgId, PgVersion, ReplicaSet};
 
-use super::{Copier, Found, Part, Transfer, find, next_part, read_options, versions};
+use super::parts::{FirstUse, Part, Parts};
+use super::store::Need;
+use super::{Copier, Found, Transfer, find, read_options, versions};
 use crate::Result;
 use crate::plan::{Data, Item, Plan};
 
 impl Copier<'_> {
-    /// Returns those of a file's extents that the job defers, with tiered blocks. Reads only the table of objects.
-    pub(super) async fn defer(&self, extents: &[(u64, ExtentRecord)]) -> Result<Vec<NewExtent>, RepoError> {
-        let mut blocks = BTreeMap::new();
-        let mut deferred = Vec::new();
-        for &(offset, record) in extents.iter().filter(|(_, record)| self.job.scope.defers(record)) {
-            let ExtentRecord { length, digest, block_offset, location } = record;
-            let digest = self.backup.keys().unkeyed(&digest);
-            let block_length = location.plain_length;
-            // The extents of a packed or partly overwritten block keep sharing it, so that it is recalled once.
-            let block = match blocks.get(&digest).copied() {
-                Some(block) => block,
-                None => {
-                    let object = ObjectRow::clone(&*self.backup.object(location.object).await?);
-                    let address = BlockAddress { location, object }.encode();
-                    self.session.add_tiered(CloudCopy { site: self.job.site.id, digest, length: block_length, address })
-                }
-            };
-            blocks.insert(digest, block);
-            let extent = Extent { offset, length, block, block_offset, block_length, digest, pg: PgId(0) };
-            deferred.push(NewExtent { extent, pg_version: PgVersion(0), acknowledged: ReplicaSet::default() });
-        }
-        Ok(deferred)
+    /// Returns an extent whose block is tiered. Reads only the table of objects.
+    pub(super) async fn defer(&self, first: &FirstUse) -> Result<NewExtent, RepoError> {
+        let ExtentRecord { length, digest, block_offset, location } = first.wanted.extent;
+        let digest = self.backup.keys().unkeyed(&digest);
+        let block_length = location.plain_length;
+        let object = ObjectRow::clone(&*self.backup.object(location.object).await?);
+        let address = BlockAddress { location, object }.encode();
+        let block =
+            self.session.add_tiered(CloudCopy { site: self.job.site.id, digest, length: block_length, address });
+        let extent = Extent { offset: first.offset, length, block, block_offset, block_length, digest, pg: PgId(0) };
+        Ok(NewExtent { extent, pg_version: PgVersion(0), acknowledged: ReplicaSet::default() })
     }
 }
 
@@ -56,23 +45,24 @@ impl Transfer<'_> {
     pub(super) async fn add_downloads(self, summary: &mut Summary, items: Vec<&Item>) -> Result<()> {
         let mut listed = Vec::new();
         for item in items {
-            listed.push((item, item.extents()));
+            listed.push((item, Part::of(item, &self.job.scope)));
             if let Data::Large(source) = item.data {
-                let mut rows = self.backup.extents_of(source).await?;
-                while let Some(part) = next_part(&mut rows, 0, &self.job.scope).await? {
+                let mut parts = Parts::new(self.backup.extents_of(source).await?, 0, &self.job.scope);
+                while let Some(part) = parts.next().await? {
                     self.add_parts(summary, &[(item, &part)]).await?;
                 }
             }
         }
+        let listed: Vec<_> = listed.iter().map(|(item, part)| (*item, part)).collect();
         self.add_parts(summary, &listed).await
     }
 
-    /// Adds what it takes to download together those extents of `parts` that the cluster lacks.
-    async fn add_parts(self, summary: &mut Summary, parts: &[Part<'_>]) -> Result<()> {
-        let found = versions::find(self.context, self.backup, parts).await?;
-        let extents = parts.iter().flat_map(|(_, extents)| *extents).enumerate();
-        let lacking = extents.filter(|(position, _)| !found.contains_key(position));
-        let blocks: Vec<_> = lacking.map(|(_, (_, extent))| BlockRow::from(extent)).collect();
+    /// Adds what it takes to download together those blocks of `parts` that the cluster lacks. A clone counts in full.
+    async fn add_parts(self, summary: &mut Summary, parts: &[(&Item, &Part)]) -> Result<()> {
+        let needs = Need::all(parts);
+        let found = versions::find(self.context, self.backup, &needs).await?;
+        let lacking = needs.iter().enumerate().filter(|(position, _)| !found.contains_key(position));
+        let blocks: Vec<_> = lacking.map(|(_, need)| BlockRow::from(&need.first.wanted.extent)).collect();
         Ok(summary.add_read(self.backup, &blocks, &read_options()).await?)
     }
 }

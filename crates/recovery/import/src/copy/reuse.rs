@@ -12,7 +12,8 @@ use repo::Block;
 use types::{Content, Digest, ImportStep, NewExtent, NewInode, NodeId, OperationError};
 
 use super::fetch::{Payload, Payloads, Wanted, fetch, payload};
-use super::{Copier, Part, versions};
+use super::store::Need;
+use super::{Copier, versions};
 use crate::job::{Job, Report};
 use crate::{ImportContext, Result};
 
@@ -25,12 +26,13 @@ pub type Uses = Vec<(usize, Wanted)>;
 pub type Reused = BTreeMap<usize, Payload>;
 
 impl Copier<'_> {
-    /// Like [`fetch`], but downloads only what the cluster lacks. `wanted` has the extents of `parts` that are not deferred.
-    pub(super) async fn reuse_or_fetch(&self, parts: &[Part<'_>], wanted: Vec<Wanted>) -> Result<(Payloads, Report)> {
+    /// Like [`fetch`], but downloads only what the cluster lacks.
+    pub(super) async fn reuse_or_fetch(&self, needs: &[Need<'_>]) -> Result<(Payloads, Report)> {
+        let wanted: Vec<Wanted> = needs.iter().map(|need| need.first.wanted.clone()).collect();
         let mut reused = if self.job.scope.is_recovery() {
             self.reuse(&wanted).await?
         } else {
-            let found = versions::find(self.context, self.backup, parts).await?;
+            let found = versions::find(self.context, self.backup, needs).await?;
             versions::read(self.context, found, &wanted).await
         };
         let count = wanted.len();
@@ -47,7 +49,7 @@ impl Copier<'_> {
         let Some(previous) = self.context.host.previous_blocks() else { return Ok(Reused::new()) };
         let mut blocks = BTreeMap::<Digest, Uses>::new();
         for (index, wanted) in wanted.iter().enumerate() {
-            blocks.entry(self.backup.keys().unkeyed(&wanted.extent.digest)).or_default().push((index, *wanted));
+            blocks.entry(self.backup.keys().unkeyed(&wanted.extent.digest)).or_default().push((index, wanted.clone()));
         }
         let digests: Vec<Digest> = blocks.keys().copied().collect();
         let holders = previous.locate(&digests).await?;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -38,6 +39,8 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(15);
 /// A block for a range of a file.
 pub struct NewBlock {
     pub offset: u64,
+    /// The part of the block that the range has.
+    pub used: Range<u32>,
     pub key: PlacementKey,
     pub encoded: Encoded,
 }
@@ -45,7 +48,16 @@ pub struct NewBlock {
 impl NewBlock {
     fn extent(&self, NewReplicas { id: block, length, pg, pg_version, acknowledged }: NewReplicas) -> NewExtent {
         let digest = self.encoded.digest;
-        let extent = Extent { offset: self.offset, length, block, block_offset: 0, block_length: length, digest, pg };
+        let Range { start: block_offset, end } = self.used;
+        let extent = Extent {
+            offset: self.offset,
+            length: end - block_offset,
+            block,
+            block_offset,
+            block_length: length,
+            digest,
+            pg,
+        };
         NewExtent { extent, pg_version, acknowledged }
     }
 }

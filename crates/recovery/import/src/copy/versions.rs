@@ -13,22 +13,20 @@ use namespace::{Failure, View};
 use repo::{Backup, Block, ExtentRecord};
 use types::{BlockLocation, SnapshotState};
 
-use super::Part;
 use super::fetch::{Payload, Wanted};
 use super::reuse::{READS_IN_FLIGHT, Reused, Uses, payloads};
+use super::store::Need;
 use crate::plan::Versions;
 use crate::standby::local::{is_same, piece_at};
 use crate::{ImportContext, Result, Unreadable};
 
-/// Returns the pieces in the cluster that equal extents of `parts`, by the position of the extent among all of those.
-pub async fn find(context: &ImportContext, backup: &Backup, parts: &[Part<'_>]) -> Result<BTreeMap<usize, Piece>> {
-    if parts.iter().all(|(item, _)| item.versions == Versions::default()) {
+/// Returns the pieces in the cluster that equal some extents, by the position of the extent in `needs`.
+pub async fn find(context: &ImportContext, backup: &Backup, needs: &[Need<'_>]) -> Result<BTreeMap<usize, Piece>> {
+    if needs.iter().all(|need| need.item.versions == Versions::default()) {
         return Ok(BTreeMap::new());
     }
-    let mut extents = Vec::new();
-    for (item, listed) in parts {
-        extents.extend(listed.iter().map(|&(offset, extent)| (item.versions, offset, extent)));
-    }
+    let extents =
+        Vec::from_iter(needs.iter().map(|need| (need.item.versions, need.first.offset, need.first.wanted.extent)));
     let backup = backup.clone();
     let search = move |live: View| -> Result<_, ClusterError> {
         let search = Search::new(live, backup)?;
@@ -47,7 +45,7 @@ pub async fn read(context: &ImportContext, found: BTreeMap<usize, Piece>, wanted
     for (position, piece) in found {
         let Some(wanted) = wanted.get(position) else { continue };
         let (_, uses) = blocks.entry(wanted.extent.digest.0).or_insert((piece, Uses::new()));
-        uses.push((position, *wanted));
+        uses.push((position, wanted.clone()));
     }
     let reads: Vec<_> = blocks.into_values().map(|(piece, uses)| Box::pin(read_block(context, piece, uses))).collect();
     let read: Vec<_> = stream::iter(reads).buffer_unordered(READS_IN_FLIGHT).collect().await;

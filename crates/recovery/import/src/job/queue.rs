@@ -58,6 +58,16 @@ impl Queue {
     /// Returns the unit that a worker should run: the one that it had before a restart, one of a lost worker, or the
     /// next one.
     pub fn claim(&mut self, worker: Worker, is_online: impl Fn(NodeId) -> bool) -> Option<u64> {
+        self.claim_within(&[], worker, is_online)
+    }
+
+    /// Like [`Self::claim`], but each of the units `barriers` starts only when all earlier ones are complete.
+    pub fn claim_within(
+        &mut self,
+        barriers: &[u64],
+        worker: Worker,
+        is_online: impl Fn(NodeId) -> bool,
+    ) -> Option<u64> {
         if let Some(own) = self.claims.iter().find(|claim| claim.worker == Some(worker)) {
             return Some(own.unit);
         }
@@ -66,7 +76,8 @@ impl Queue {
             return Some(lost.unit);
         }
         let serial_units = self.plan.map_or(0, |plan| plan.serial_units);
-        if self.next == self.units() || self.claims.iter().any(|claim| claim.unit < serial_units) {
+        let waits = |claim: &Claim| claim.unit < serial_units || barriers.contains(&self.next);
+        if self.next == self.units() || self.claims.iter().any(waits) {
             return None;
         }
         let unit = self.next;
@@ -119,6 +130,18 @@ mod tests {
 
     fn worker(node: u64) -> Worker {
         Worker { node: NodeId(node), index: 0 }
+    }
+
+    #[test]
+    fn clones_wait_for_their_originals_also_after_a_failure() {
+        let mut queue = Queue::new(PlanSummary { units: 4, ..PlanSummary::default() });
+        let claim = |queue: &mut Queue, node| queue.claim_within(&[2], worker(node), |_| true);
+        assert_eq!([1, 2, 3].map(|node| claim(&mut queue, node)), [Some(0), Some(1), None]);
+        queue.complete(0, &Report::default());
+        queue.release(NodeId(2));
+        assert_eq!([3, 1].map(|node| claim(&mut queue, node)), [Some(1), None]);
+        queue.complete(1, &Report::default());
+        assert_eq!([1, 2].map(|node| claim(&mut queue, node)), [Some(2), Some(3)]);
     }
 
     #[test]

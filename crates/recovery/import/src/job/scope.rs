@@ -152,8 +152,14 @@ impl Scope {
         self.is_instant() && !extent.location.object.is_replayed()
     }
 
-    /// Returns the uncompressed bytes that the copy stage downloads for an extent.
+    /// Returns whether a file gets only those bytes of its blocks that it uses. Clients read whole blocks, whose other bytes may be
+    /// overwritten ones or those of another file, and at another path the file may have other readers.
+    pub fn trims_blocks(&self) -> bool {
+        !self.is_recovery() && !self.is_to_own_path()
+    }
+
+    /// Returns the uncompressed bytes that the copy stage downloads for the block of an extent.
     pub fn download_length(&self, extent: &ExtentRecord) -> u64 {
-        if self.defers(extent) { 0 } else { extent.length.into() }
+        if self.defers(extent) { 0 } else { extent.location.plain_length.into() }
     }
 }

@@ -1,10 +1,12 @@
 //! The inodes of a plan.
 
+use std::collections::BTreeMap;
+
 use repo::{ExtentRecord, InodeRecord, ObjectNumber};
 use serde::{Deserialize, Serialize};
 use types::{Lin, Name};
 
-use crate::job::Counts;
+use crate::job::{Counts, Scope};
 
 /// An inode to restore. Its LINs are relative to [`Job::lin_offset`](crate::job::Job::lin_offset).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,6 +23,8 @@ pub struct Item {
     /// The estimated size of one replica of its blocks.
     pub stored_bytes: u64,
     pub versions: Versions,
+    /// Some of the files in the plan whose blocks it repeats.
+    pub originals: Vec<Lin>,
 }
 
 /// The inodes in the cluster that may have some of a file's data. These LINs are not relative.
@@ -66,7 +70,17 @@ impl Item {
     pub fn new(lin: Lin, links: Vec<(Lin, Name)>, inode: InodeRecord) -> Self {
         let position = Default::default();
         let data = Data::Listed(Vec::new());
-        Self { position, lin, links, inode, data, bytes: 0, stored_bytes: 0, versions: Versions::default() }
+        Self {
+            position,
+            lin,
+            links,
+            inode,
+            data,
+            bytes: 0,
+            stored_bytes: 0,
+            versions: Versions::default(),
+            originals: Vec::new(),
+        }
     }
 
     pub fn counts(&self) -> Counts {
@@ -80,9 +94,19 @@ impl Item {
         if let Data::Listed(extents) = &self.data { extents } else { &[] }
     }
 
+    /// Returns the uncompressed bytes that `scope` downloads for the listed extents.
+    pub fn download_length(&self, scope: &Scope) -> u64 {
+        let blocks = self.extents().iter().map(|(_, extent)| (extent.digest, scope.download_length(extent)));
+        BTreeMap::from_iter(blocks).values().sum()
+    }
+
     /// Returns the approximate memory footprint in bytes, including heap allocations.
     pub fn memory_size(&self) -> usize {
         let links = self.links.iter().map(|link| size_of_val(link) + link.1.as_bytes().len());
-        size_of::<Self>() + self.inode.variable_length() + size_of_val(self.extents()) + links.sum::<usize>()
+        size_of::<Self>()
+            + self.inode.variable_length()
+            + size_of_val(self.extents())
+            + size_of_val(&*self.originals)
+            + links.sum::<usize>()
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A plan depends only on the backup and on a snapshot, so all nodes compute the same one and need to exchange only
 //! unit numbers. Directories come first, parents before children. Files follow in the order of their data,
-//! unless an instant recovery leaves that in the repository.
+//! unless an instant recovery leaves that in the repository. Clones come after their [`originals`].
 //!
 //! The plan of an overwrite also depends on which files cannot be read, and that can change while the job runs. Each file
 //! therefore has the same LIN in all plans of such a job.
@@ -12,6 +12,7 @@ mod existing;
 mod item;
 mod later;
 mod newer;
+mod originals;
 mod walk;
 
 use std::collections::BTreeMap;
@@ -29,6 +30,7 @@ use self::existing::Existing;
 pub use self::item::{Data, Item, Versions};
 use self::later::Later;
 use self::newer::Newer;
+pub use self::originals::{Originals, Seen};
 use self::walk::Walk;
 use crate::in_place::Findings;
 use crate::job::{Job, PlanSummary, Scope};
@@ -53,6 +55,10 @@ pub struct Plan {
     pub warnings: Vec<Problem>,
     /// The LINs that it leaves unused for files that it keeps.
     pub skipped_lins: u64,
+    /// Where the blocks are that several files use.
+    pub originals: Originals,
+    /// The units that begin a generation of clones.
+    pub barriers: Vec<u64>,
     file: File,
     units: Vec<Range<u64>>,
 }
@@ -73,7 +79,6 @@ impl Plan {
         let unreadable =
             if job.scope.replaces_unreadable() { Some(Box::pin(Unreadable::observed(context)).await?) } else { None };
         let view = context.view().await?;
-        let shares_clones = job.standby().is_some();
         let dir = restorer.scratch.clone();
         let files = context.files.clone();
         let name = context.seed.uuid().to_string();
@@ -103,7 +108,6 @@ impl Plan {
             walk.newer = newer;
             walk.existing = existing;
             walk.later = later;
-            walk.blocks = shares_clones.then(Default::default);
             let cancelled = || Err(ImportError::rejected(ErrorKind::Unavailable, "planning was cancelled"));
             stopped.unless_cancelled(Box::pin(walk.run())).await.unwrap_or_else(cancelled)
         });
@@ -145,6 +149,8 @@ impl UnitWriter {
             warnings: Vec::new(),
             skipped_lins: 0,
             stored_bytes: 0,
+            originals: Originals::default(),
+            barriers: Vec::new(),
             file,
             units,
         };
@@ -159,8 +165,7 @@ impl UnitWriter {
         self.plan.summary.counts.add(item.counts());
         self.plan.stored_bytes = self.plan.stored_bytes.saturating_add(item.stored_bytes);
         self.hasher.update(&item.lin.0.to_be_bytes());
-        let data = item.extents().iter().map(|(_, extent)| self.scope.download_length(extent));
-        self.bytes += item.memory_size() as u64 + data.sum::<u64>();
+        self.bytes += item.memory_size() as u64 + item.download_length(&self.scope);
         self.rows += item.extents().len().max(1);
         self.items.push(item);
         if is_large || self.bytes >= UNIT_BYTES || self.rows >= UNIT_ROWS { self.close_unit() } else { Ok(()) }
@@ -186,6 +191,13 @@ impl UnitWriter {
     fn end_directories(&mut self) -> Result<(), FileError> {
         self.close_unit()?;
         self.plan.summary.serial_units = self.plan.summary.units;
+        Ok(())
+    }
+
+    /// Makes the following units wait for all earlier ones.
+    fn add_barrier(&mut self) -> Result<(), FileError> {
+        self.close_unit()?;
+        self.plan.barriers.push(self.plan.summary.units);
         Ok(())
     }
 

@@ -3,6 +3,7 @@
 //! Each level, and then the files, are sorted by LIN, so that the tables are read in order. Where policies overlap, the
 //! newer backup wins. An older one adds only what no newer one would have selected, so deleted files stay deleted.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use repo::sort::{Sortable, Sorter, SpillDir};
@@ -15,14 +16,17 @@ use super::coverage::Candidate;
 use super::existing::{ContentHash, Existing, Place};
 use super::later::{Destination, Later};
 use super::newer::{Newer, Origin};
-use super::{Data, Item, Plan, UNIT_BYTES, UNIT_ROWS, UnitWriter, Versions, components};
+use super::{Data, Item, Originals, Plan, Seen, UNIT_BYTES, UNIT_ROWS, UnitWriter, Versions, components};
 use crate::job::{PathRestore, Scope};
 use crate::space::stored_bytes;
-use crate::standby::clones::{BlockIndex, Position};
+use crate::standby::clones::Position;
 use crate::{ImportError, Result};
 
 /// Memory of each of the three sorters that exist at a time.
 const SORT_BYTES: usize = 24 << 20;
+
+/// The most originals that an item lists.
+const ORIGINALS_MAX: usize = 8;
 
 /// A path for warnings stops growing at this length in bytes.
 const PATH_LENGTH_MAX: usize = 1024;
@@ -72,10 +76,7 @@ pub struct Walk {
     /// Inodes planned so far.
     count: u64,
     is_exact: bool,
-    /// The blocks of a standby's first copy. That leaves out the files that repeat one, for the follower to clone.
-    pub blocks: Option<BlockIndex>,
-    /// The last such file.
-    last_clone: Option<Lin>,
+    originals: Originals,
 }
 
 impl Walk {
@@ -90,8 +91,7 @@ impl Walk {
             units,
             count: 0,
             is_exact: true,
-            blocks: None,
-            last_clone: None,
+            originals: Originals::default(),
         }
     }
 
@@ -125,7 +125,7 @@ impl Walk {
         self.plan_files().await?;
         let changes = self.existing.map(|existing| existing.findings);
         let warnings = self.later.as_ref().map(Later::warnings).unwrap_or_default();
-        Ok(Plan { changes, warnings, ..self.units.finish(self.is_exact)? })
+        Ok(Plan { changes, warnings, originals: self.originals.finish(), ..self.units.finish(self.is_exact)? })
     }
 
     async fn top(&mut self) -> Result<(Link, FileKind)> {
@@ -326,10 +326,6 @@ impl Walk {
                 continue;
             }
             let content = self.add_data(&mut item, source, &mut rows).await?;
-            if self.last_clone == Some(source) {
-                self.is_exact = false;
-                continue;
-            }
             if let Some(existing) = &mut self.existing
                 && existing.keep_file(&places, &item.inode, content.as_ref())?
             {
@@ -345,16 +341,21 @@ impl Walk {
             item.lin = self.new_lin(source, &item.inode)?;
             let replaced = places.first().and_then(|place| place.inode);
             item.versions = Versions { original: self.units.scope.is_to_own_path().then_some(source), replaced };
-            if self.units.scope.is_instant() {
+            let generation = self.originals.assign_generation(item.lin, &item.originals);
+            if self.units.scope.is_instant() && generation == 0 {
                 self.units.push(item)?;
             } else {
                 let heap = item.memory_size() - size_of::<Item>();
-                items.push(Keyed { key: (item.position, item.lin), value: item, heap }).await?;
+                items.push(Keyed { key: (generation, item.position, item.lin), value: item, heap }).await?;
             }
         }
         let items = items.finish();
         let mut reader = items.read().await?;
-        while let Some(Keyed { value: item, .. }) = reader.next().await? {
+        let mut current = 0;
+        while let Some(Keyed { key: (generation, ..), value: item, .. }) = reader.next().await? {
+            if std::mem::replace(&mut current, generation) != generation {
+                self.units.add_barrier()?;
+            }
             self.units.push(item)?;
         }
         Ok(())
@@ -386,6 +387,9 @@ impl Walk {
             return Ok(None);
         }
         let mut hash = self.existing.is_some().then(ContentHash::default);
+        // The LIN that the item will probably get. A wrong one only keeps its clones from sharing.
+        let lin = if self.units.scope.is_recovery() { source } else { Lin(self.count + 1) };
+        let mut listed = BTreeSet::new();
         let mut downloaded = 0;
         while item.inode.kind == FileKind::File
             && let Some((offset, extent)) = rows.extent(source).await?
@@ -393,16 +397,22 @@ impl Walk {
             if let Some(hash) = &mut hash {
                 hash.add(offset, extent.length.into(), &extent.digest, extent.block_offset);
             }
-            if self.blocks.as_mut().is_some_and(|blocks| blocks.is_repeated(&extent, Position { lin: source, offset }))
-            {
-                self.last_clone = Some(source);
+            match self.originals.add(&item.inode, Position { lin, offset }, &extent) {
+                Seen::InOther(original) if item.originals.contains(&original) => {}
+                Seen::InOther(original) => {
+                    item.originals.extend((item.originals.len() < ORIGINALS_MAX).then_some(original))
+                }
+                Seen::Nowhere | Seen::InSameFile => {
+                    item.stored_bytes = item.stored_bytes.saturating_add(stored_bytes(&item.inode, &extent));
+                }
             }
             if item.bytes == 0 {
                 item.position = (extent.location.object, extent.location.slot_offset);
             }
             item.bytes = item.bytes.saturating_add(extent.length.into());
-            item.stored_bytes = item.stored_bytes.saturating_add(stored_bytes(&item.inode, &extent));
-            downloaded = self.units.scope.download_length(&extent).saturating_add(downloaded);
+            if matches!(item.data, Data::Listed(_)) && listed.insert(extent.digest) {
+                downloaded += self.units.scope.download_length(&extent);
+            }
             match &mut item.data {
                 Data::Listed(extents) if extents.len() < UNIT_ROWS && downloaded <= UNIT_BYTES => {
                     extents.push((offset, extent));

@@ -14,16 +14,16 @@ use control::optional;
 use namespace::{StoredContent, View};
 use parking_lot::Mutex;
 use repo::sort::{Sortable, Sorted, SortedReader, SpillDir};
-use repo::{Backup, BlockReader, InodeRecord, WriterKeys};
+use repo::{Backup, BlockReader, InodeRecord, KeyedDigest, WriterKeys};
 use restore::Keyed;
 use runtime::FileError;
 use types::problem::{Problem, Remedy, Span};
 use types::{
-    Anchor, Attributes, CloneRange, Content, ErrorKind, Extent, FileKind, INLINE_LENGTH_MAX, ImportStep, Lin, Name,
-    NewExtent, OperationError, SnapshotId, StandbyStep, Tail, text,
+    Anchor, Attributes, CloneRange, Content, ErrorKind, Extent, ExtentSource, FileKind, INLINE_LENGTH_MAX, ImportStep,
+    Lin, Name, NewExtent, OperationError, SharedExtent, SnapshotId, StandbyStep, Tail, text,
 };
 
-use super::clones::{BlockIndex, Position, has_block, is_shareable};
+use super::clones::{BlockIndex, FILE_LENGTH_MIN, Position, find_block};
 use super::difference::{Difference, EntryChange, ExtentChange, FileChange, InodeChange, sorter};
 use super::local::{has_attributes, is_same, piece_at, xattrs};
 use crate::copy::fetch::{Payload, Wanted, fetch, read_options};
@@ -84,6 +84,8 @@ struct Rejected<T> {
 struct Missing {
     lin: Lin,
     offset: u64,
+    /// The length of the file, in bytes.
+    size: u64,
     key: placement::PlacementKey,
     wanted: Wanted,
 }
@@ -94,6 +96,7 @@ struct Write {
     dropped: Vec<u64>,
     inline: Option<Bytes>,
     extents: Vec<NewExtent>,
+    shared: Vec<SharedExtent>,
 }
 
 type Writes = BTreeMap<Lin, Write>;
@@ -213,20 +216,40 @@ impl<'a> Applier<'a> {
         let (index, served) = (Arc::clone(index), self.served);
         let compare = move || {
             let unreadable = Unreadable::recorded(&view)?;
-            let (writes, mut missing) = compare_extents(&view, &page, &keys, &unreadable)?;
-            let clones = take_clones(&mut missing, &mut index.lock(), &page, &view, served, &keys, &unreadable)?;
-            Ok::<_, ImportError>((writes, missing, clones))
+            let (mut writes, missing) = compare_extents(&view, &page, &keys, &unreadable)?;
+            let mut index = index.lock();
+            let missing =
+                Sources::new(&view, served, &page, &keys, &unreadable)?.share(missing, &mut index, &mut writes)?;
+            Ok::<_, ImportError>((writes, missing))
         };
-        let (mut writes, missing, clones) = runtime::blocking(compare).await?;
+        let (mut writes, missing) = runtime::blocking(compare).await?;
         let reader = BlockReader::new(source.clone(), Vec::new(), read_options());
-        let (payloads, costs) = fetch(&reader, missing.iter().map(|missing| missing.wanted).collect()).await?;
+        let mut fetched = 0;
+        let mut missing = missing.into_iter().peekable();
+        // A page has few bytes in its extents, but their blocks may be far longer.
+        while missing.peek().is_some() {
+            let mut batch = Vec::new();
+            let mut bytes = 0;
+            while let Some(one) = missing.next_if(|_| bytes < UNIT_BYTES) {
+                bytes += u64::from(one.wanted.extent.location.plain_length);
+                batch.push(one);
+            }
+            fetched += Box::pin(self.download(&reader, batch, &mut writes)).await?;
+        }
+        let steps = writes.into_iter().map(|(lin, write)| vec![write.into_step(lin)]).collect();
+        self.apply_all(steps).await.map(|()| fetched)
+    }
+
+    /// Stores the blocks of some extents, and adds those to `writes`. Returns the bytes that it has downloaded.
+    async fn download(&self, reader: &BlockReader, missing: Vec<Missing>, writes: &mut Writes) -> Result<u64> {
+        let (payloads, costs) = fetch(reader, missing.iter().map(|missing| missing.wanted.clone()).collect()).await?;
         let mut blocks = Vec::new();
         let mut owners = Vec::new();
-        for (Missing { lin, offset, key, .. }, payload) in missing.into_iter().zip(payloads) {
+        for (Missing { lin, offset, key, wanted, .. }, payload) in missing.into_iter().zip(payloads) {
             match payload.map_err(|failure| unreadable(lin, &failure))? {
                 Payload::Inline(bytes) => writes.entry(lin).or_default().inline = Some(bytes),
                 Payload::Block(encoded) => {
-                    blocks.push(NewBlock { offset, key, encoded });
+                    blocks.push(NewBlock { offset, used: wanted.used(), key, encoded });
                     owners.push(lin);
                 }
             }
@@ -234,8 +257,7 @@ impl<'a> Applier<'a> {
         for (lin, extent) in owners.into_iter().zip(self.session.put(blocks).await?) {
             writes.entry(lin).or_default().extents.push(extent);
         }
-        let steps = writes.into_iter().map(|(lin, write)| vec![write.into_step(lin)]).chain([clones]).collect();
-        self.apply_all(steps).await.map(|()| costs.bytes_fetched)
+        Ok(costs.bytes_fetched)
     }
 }
 
@@ -290,7 +312,8 @@ impl SavedData {
                 Some(Piece::Tail(Tail { offset, bytes })) => {
                     let encoded = block::encode(&bytes)
                         .map_err(|error| ImportError::rejected(ErrorKind::Internal, error.to_string()))?;
-                    page.tails.push(NewBlock { offset, key: placement(lin, None, size, offset), encoded });
+                    let used = 0..encoded.plain_length;
+                    page.tails.push(NewBlock { offset, used, key: placement(lin, None, size, offset), encoded });
                 }
             }
         }
@@ -305,7 +328,7 @@ impl Write {
             None if self.extents.is_empty() => Content::Empty,
             None => Content::Extents(self.extents),
         };
-        ImportStep::Standby(StandbyStep::Write { lin, dropped: self.dropped, content })
+        ImportStep::Standby(StandbyStep::Write { lin, dropped: self.dropped, content, shared: self.shared })
     }
 }
 
@@ -372,7 +395,8 @@ fn place_inode(view: &View, change: &InodeChange, _: u64) -> Result<Vec<ImportSt
 /// A file starts as one hole.
 fn create(lin: Lin, record: &InodeRecord, (parent, name): &(Lin, Name)) -> Vec<ImportStep> {
     let inode = new_inode(record, Content::Empty);
-    let create = ImportStep::Create { lin, inode, ctime: record.ctime, anchor: Anchor::Entry(*parent, name.clone()) };
+    let anchor = Anchor::Entry(*parent, name.clone());
+    let create = ImportStep::Create { lin, inode, ctime: record.ctime, anchor, shared: Vec::new() };
     let rest = record.xattrs.chunks(XATTRS_PER_STEP).skip(1);
     std::iter::once(create).chain(rest.map(|xattrs| ImportStep::AddXattrs { lin, xattrs: xattrs.to_vec() })).collect()
 }
@@ -423,54 +447,101 @@ fn compare_extents(
             (Some(piece), Some(extent)) if is_same(&piece, &extent, keys) && !unreadable.contains(&piece)? => {}
             (_, Some(extent)) => {
                 let parent = view.links_of(&file)?.first().map(|(parent, _)| *parent);
-                let is_inline = u64::from(extent.length) == file.size && extent.length as usize <= INLINE_LENGTH_MAX;
-                let wanted = Wanted { extent, is_inline };
-                missing.push(Missing { lin, offset, key: placement(lin, parent, file.size, offset), wanted });
+                let mut wanted = Wanted::whole(extent);
+                wanted.is_inline = u64::from(extent.length) == file.size && extent.length as usize <= INLINE_LENGTH_MAX;
+                let size = file.size;
+                missing.push(Missing { lin, offset, size, key: placement(lin, parent, size, offset), wanted });
             }
         }
     }
     Ok((writes, missing))
 }
 
-/// Removes from `missing` the extents whose blocks the cluster has, or gets with the others. Returns the steps that clone them
-/// after the writes of `page`. Performs blocking I/O.
-fn take_clones(
-    missing: &mut Vec<Missing>,
-    index: &mut BlockIndex,
-    page: &[ExtentChange],
-    head: &View,
-    snapshot: Option<SnapshotId>,
-    keys: &WriterKeys,
-    unreadable: &Unreadable,
-) -> Result<Vec<ImportStep>> {
-    let served = snapshot.map(|snapshot| head.at(snapshot)).transpose()?;
-    let changing = BTreeSet::from_iter(page.iter().map(|change| change.key.0));
-    // The page may overwrite any other extent of the head before it is cloned.
-    let is_stable =
-        |at: Position| !changing.contains(&at.lin) || page.first().is_some_and(|first| (at.lin, at.offset) < first.key);
-    let mut downloads = BTreeMap::new();
-    let mut steps = Vec::new();
-    'extents: for one in std::mem::take(missing) {
-        let (extent, to) = (one.wanted.extent, Position { lin: one.lin, offset: one.offset });
-        if is_shareable(&extent) && !one.wanted.is_inline {
-            index.scan(served.as_ref().unwrap_or(head), keys)?;
-            for from in index.candidates(&extent.digest, to.offset) {
-                let is_in = |view: &View| has_block(view, from, &extent, keys, unreadable);
-                let is_served = served.as_ref().map_or(Ok(false), is_in)?;
-                let is_present =
-                    is_served || downloads.get(&from) == Some(&extent.digest) || (is_stable(from) && is_in(head)?);
-                if is_present && head.pool_for(from.lin)? == head.pool_for(to.lin)? {
-                    steps.push(clone_step(snapshot.filter(|_| is_served), from, to, extent.length));
-                    index.last_source = Some(from.lin);
-                    continue 'extents;
-                }
-            }
-            index.insert(extent.digest, to);
-            downloads.insert(to, extent.digest);
-        }
-        missing.push(one);
+/// The extents whose blocks those of one page may share. Its methods perform blocking I/O.
+struct Sources<'a> {
+    head: &'a View,
+    served: Option<(SnapshotId, View)>,
+    keys: &'a WriterKeys,
+    unreadable: &'a Unreadable,
+    /// The files that the page changes, and its first extent.
+    changing: BTreeSet<Lin>,
+    first: Option<(Lin, u64)>,
+    /// The blocks that the page downloads.
+    downloads: BTreeMap<KeyedDigest, Position>,
+}
+
+impl<'a> Sources<'a> {
+    fn new(
+        head: &'a View,
+        served: Option<SnapshotId>,
+        page: &[ExtentChange],
+        keys: &'a WriterKeys,
+        unreadable: &'a Unreadable,
+    ) -> Result<Self> {
+        let served = served.map(|snapshot| head.at(snapshot).map(|view| (snapshot, view))).transpose()?;
+        let changing = page.iter().map(|change| change.key.0).collect();
+        let first = page.first().map(|change| change.key);
+        Ok(Self { head, served, keys, unreadable, changing, first, downloads: BTreeMap::new() })
     }
-    Ok(steps)
+
+    /// Adds to `writes` the extents whose blocks the cluster has, or gets with an earlier one. Returns the others.
+    fn share(mut self, missing: Vec<Missing>, index: &mut BlockIndex, writes: &mut Writes) -> Result<Vec<Missing>> {
+        let mut remaining = Vec::new();
+        for one in missing {
+            let (extent, to) = (one.wanted.extent, Position { lin: one.lin, offset: one.offset });
+            let is_small = one.size < FILE_LENGTH_MIN && extent.length == extent.location.plain_length;
+            if is_small || one.wanted.is_inline {
+                remaining.push(one);
+                continue;
+            }
+            index.scan(self.served.as_ref().map_or(self.head, |(_, view)| view), self.keys)?;
+            if let Some(source) = self.find(&extent.digest, to, index)? {
+                index.last_source = Some(source.lin).filter(|lin| *lin != to.lin).or(index.last_source);
+                let (length, block_offset, digest) =
+                    (extent.length, extent.block_offset, self.keys.unkeyed(&extent.digest));
+                let shared = SharedExtent { offset: to.offset, length, block_offset, digest, source };
+                writes.entry(to.lin).or_default().shared.push(shared);
+            } else {
+                index.add_download(extent.digest, to);
+                self.downloads.insert(extent.digest, to);
+                remaining.push(one);
+            }
+        }
+        Ok(remaining)
+    }
+
+    /// Returns an extent that will have a block when the extent at `to` is written, and is in the same pool.
+    fn find(&self, keyed: &KeyedDigest, to: Position, index: &BlockIndex) -> Result<Option<ExtentSource>> {
+        let is_in_pool =
+            |lin: Lin| Ok::<_, ImportError>(lin == to.lin || self.head.pool_for(lin)? == self.head.pool_for(to.lin)?);
+        let source = |snapshot, Position { lin, offset }| ExtentSource { lin, snapshot, offset };
+        if let Some(&from) = self.downloads.get(keyed)
+            && is_in_pool(from.lin)?
+        {
+            return Ok(Some(source(None, from)));
+        }
+        let digest = self.keys.unkeyed(keyed);
+        for candidate in index.candidates(keyed, to) {
+            let mut found = None;
+            if let Some((snapshot, view)) = &self.served {
+                found =
+                    find_block(view, candidate, &digest, self.unreadable)?.map(|from| source(Some(*snapshot), from));
+            }
+            if found.is_none() {
+                let from = find_block(self.head, candidate, &digest, self.unreadable)?;
+                found = from.filter(|from| self.is_stable(*from)).map(|from| source(None, from));
+            }
+            if found.is_some() && is_in_pool(candidate.lin)? {
+                return Ok(found);
+            }
+        }
+        Ok(None)
+    }
+
+    /// The page may overwrite any other extent of the head before it is shared.
+    fn is_stable(&self, at: Position) -> bool {
+        !self.changing.contains(&at.lin) || self.first.is_some_and(|first| (at.lin, at.offset) < first)
+    }
 }
 
 fn clone_step(snapshot: Option<SnapshotId>, from: Position, to: Position, length: u32) -> ImportStep {

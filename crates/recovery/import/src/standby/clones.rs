@@ -4,19 +4,22 @@
 use std::collections::BTreeMap;
 
 use backup::{Item, Piece, Pieces};
+use control::optional;
 use namespace::{Failure, View};
-use repo::{ExtentRecord, KeyedDigest, WriterKeys};
-use types::{FileKind, Lin};
+use repo::{KeyedDigest, WriterKeys};
+use types::{Digest, FileKind, Lin};
 
-use super::local::{PAGE, is_same, piece_at};
+use super::local::PAGE;
 use crate::Unreadable;
 
-/// Blocks with fewer bytes are not worth an entry.
-const BLOCK_LENGTH_MIN: u32 = 32 << 10;
+/// The blocks of a file with fewer bytes are not worth an entry.
+pub const FILE_LENGTH_MIN: u64 = 32 << 10;
 /// The most entries, at about 80 bytes each.
-const ENTRIES_MAX: usize = 1 << 20;
+pub const ENTRIES_MAX: usize = 1 << 20;
+/// The most downloads that are remembered beside those.
+const RECENT_MAX: usize = 1 << 17;
 
-/// The start of an extent.
+/// An offset in a file.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position {
     pub lin: Lin,
@@ -27,48 +30,58 @@ pub struct Position {
 #[derive(Default)]
 pub struct BlockIndex {
     positions: BTreeMap<KeyedDigest, Position>,
+    /// The last downloads. The extents of a packed block arrive far apart, and the sample would have it downloaded for each.
+    recent: BTreeMap<KeyedDigest, Position>,
     /// Present until it has learnt of the files that clients read. The scan ends early when this returns false.
     pub may_scan: Option<Box<dyn Fn() -> bool + Send + Sync>>,
     /// The file that was cloned last. It probably has the next blocks too, which the sample may lack.
     pub last_source: Option<Lin>,
 }
 
-/// Returns whether an extent is all of a large block. A part is imported under another digest, and so cannot be found again.
-pub const fn is_shareable(extent: &ExtentRecord) -> bool {
-    extent.length >= BLOCK_LENGTH_MIN && extent.length == extent.location.plain_length
-}
-
-/// Returns whether `view` has the block of `extent` at a position, and can read it. Performs blocking I/O.
-pub fn has_block(
+/// Returns the start of the extent at or after `at`, if its file has a name, and its block has `digest` and can be read. Performs
+/// blocking I/O.
+pub fn find_block(
     view: &View,
     at: Position,
-    extent: &ExtentRecord,
-    keys: &WriterKeys,
+    digest: &Digest,
     unreadable: &Unreadable,
-) -> Result<bool, Failure> {
-    let piece = piece_at(view, at.lin, at.offset)?.filter(|piece| is_same(piece, extent, keys));
-    let Some(piece @ Piece::Block(_)) = piece else { return Ok(false) };
-    Ok(!unreadable.contains(&piece)?)
+) -> Result<Option<Position>, Failure> {
+    if !optional(view.attributes(at.lin))?.is_some_and(|file| file.kind == FileKind::File && file.nlink > 0) {
+        return Ok(None);
+    }
+    let piece = view.list_extents(at.lin, at.offset, 1)?.extents.pop();
+    let Some(piece) = piece.filter(|piece| matches!(piece, Piece::Block(extent) if extent.digest == *digest)) else {
+        return Ok(None);
+    };
+    Ok((!unreadable.contains(&piece)?).then(|| Position { offset: piece.offset(), ..at }))
 }
 
 impl BlockIndex {
-    /// Records the position of a block, and returns its previous one.
-    pub fn insert(&mut self, digest: KeyedDigest, position: Position) -> Option<Position> {
+    fn insert(&mut self, digest: KeyedDigest, position: Position) {
         if self.positions.len() >= ENTRIES_MAX {
             self.positions.pop_last();
         }
-        self.positions.insert(digest, position)
+        self.positions.insert(digest, position);
     }
 
-    /// Records an extent, and returns whether another file has its block.
-    pub fn is_repeated(&mut self, extent: &ExtentRecord, position: Position) -> bool {
-        is_shareable(extent) && self.insert(extent.digest, position).is_some_and(|other| other.lin != position.lin)
+    /// Records the position of a block that is being downloaded.
+    pub fn add_download(&mut self, digest: KeyedDigest, position: Position) {
+        if self.recent.len() >= RECENT_MAX {
+            self.recent.clear();
+        }
+        self.recent.insert(digest, position);
+        self.insert(digest, position);
     }
 
-    /// Returns the positions that may have the block which a file needs at `offset`.
-    pub fn candidates(&self, digest: &KeyedDigest, offset: u64) -> Vec<Position> {
-        let continued = self.last_source.map(|lin| Position { lin, offset });
-        self.positions.get(digest).copied().into_iter().chain(continued).collect()
+    /// Returns the positions that may have the block which a file needs at `to`. The first is the extent that it replaces, of
+    /// which a write into its middle leaves two parts.
+    pub fn candidates(&self, digest: &KeyedDigest, to: Position) -> Vec<Position> {
+        let known = self.recent.get(digest).or_else(|| self.positions.get(digest)).copied();
+        let others = known.map(|known| known.lin).into_iter().chain(self.last_source);
+        let mut candidates =
+            Vec::from_iter([to].into_iter().chain(known).chain(others.map(|lin| Position { lin, ..to })));
+        candidates.dedup();
+        candidates
     }
 
     /// Adds the blocks of all files, if that is still needed. Performs blocking I/O.
@@ -82,7 +95,7 @@ impl BlockIndex {
             let view = view.with_read_ahead(lins.iter().copied());
             for lin in lins {
                 let file = view.file(lin)?;
-                if file.attributes.kind != FileKind::File || file.attributes.size < u64::from(BLOCK_LENGTH_MIN) {
+                if file.attributes.kind != FileKind::File || file.attributes.size < FILE_LENGTH_MIN {
                     continue;
                 }
                 let mut pieces = Pieces::of_content(&view, Item::whole(lin), file.content);

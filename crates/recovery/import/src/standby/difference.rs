@@ -362,8 +362,8 @@ impl Comparison<'_> {
         }
     }
 
-    /// A part of a block is imported as a block of its own, whose digest differs. It is still right if neither the row nor
-    /// the piece has changed since an earlier backup.
+    /// Release 0.4.0 imported a part of a block as a block of its own, whose digest differs. It is still right if neither the
+    /// row nor the piece has changed since an earlier backup.
     fn holds(&self, piece: &Piece, row: &ExtentRow) -> Result<bool, Failure> {
         if self.unreadable.map_or(Ok(false), |unreadable| unreadable.contains(piece))? {
             return Ok(false);

@@ -68,7 +68,7 @@ pub fn clone_extent(tx: &mut Transaction<'_>, clone: &CloneRange) -> Result<(), 
     Ok(tx.save_without_ctime(target, ChangeFlags::CONTENT).map(drop)?)
 }
 
-fn point(tx: &Transaction<'_>, snapshot: Option<SnapshotId>) -> Result<ReadPoint, Failure> {
+pub(super) fn point(tx: &Transaction<'_>, snapshot: Option<SnapshotId>) -> Result<ReadPoint, Failure> {
     snapshot.map_or(Ok(ReadPoint::Head), |id| Ok(ReadPoint::At(snapshot::live(tx, id)?.revision)))
 }
 

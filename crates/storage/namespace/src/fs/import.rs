@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use types::{
     Anchor, Change, ClusterRole, ConditionFault, FileKind, Import, ImportLock, ImportStep, Lin, NewExtent, NewInode,
-    OperationError, Outcome, Quantity, Record as _, RecordKind, SessionId, Timestamp, UseKind,
+    OperationError, Outcome, Quantity, Record as _, RecordKind, SessionId, SharedExtent, Timestamp, UseKind,
 };
 
 use super::create::{body, store_content};
@@ -46,17 +46,22 @@ pub fn perform(tx: &mut Transaction<'_>, import: &Import) -> Result<Outcome, Fai
             }
             Ok(())
         }
-        ImportStep::Create { lin, inode, ctime, anchor } if may_recreate => {
+        ImportStep::Create { lin, inode, ctime, anchor, shared } if may_recreate => {
             standby::check_reusable(tx, *lin)?;
-            create(tx, *lin, inode, *ctime, anchor, false)?;
+            create(tx, *lin, inode, *ctime, anchor, shared, false)?;
             Ok(tx.index_recreation(*lin)?)
         }
         ImportStep::ReserveLins { count } => return reserve(tx, *count),
         ImportStep::AttachSite(site) => return site::insert(tx, site),
         ImportStep::SetBase { policy, target, taken } => policy::set_base(tx, *policy, target, *taken),
         ImportStep::Create { lin: Lin::ROOT, inode, ctime, .. } => update_root(tx, inode, *ctime),
-        ImportStep::Create { lin, inode, ctime, anchor } => create(tx, *lin, inode, *ctime, anchor, overwrite),
-        ImportStep::Extend { lin, from, to, extents } => extend(tx, *lin, *from, *to, extents),
+        ImportStep::Create { lin, inode, ctime, anchor, shared } => {
+            create(tx, *lin, inode, *ctime, anchor, shared, overwrite)
+        }
+        ImportStep::Extend { lin, from, to, extents, shared } => {
+            extend(tx, *lin, *from, *to, extents)?;
+            super::shared::import(tx, *lin, shared)
+        }
         ImportStep::AddXattrs { lin, xattrs } => add_xattrs(tx, *lin, xattrs),
         ImportStep::Link { lin, size, parent, name } => link(tx, *lin, *size, entry_key(*parent, name), overwrite),
     }?;
@@ -117,6 +122,7 @@ fn create(
     new: &NewInode,
     ctime: Timestamp,
     anchor: &Anchor,
+    shared: &[SharedExtent],
     overwrite: bool,
 ) -> Result<(), Failure> {
     if let Some(existing) = version::<Inodes>(tx, ReadPoint::Head, &lin)? {
@@ -142,7 +148,7 @@ fn create(
             open_handle(tx, lin, *session)?;
         }
     }
-    Ok(())
+    super::shared::import(tx, lin, shared)
 }
 
 fn open_handle(tx: &mut Transaction<'_>, lin: Lin, session: SessionId) -> Result<(), Failure> {

@@ -22,6 +22,7 @@ pub mod link;
 pub mod rename;
 pub mod rewrite;
 pub mod set_attributes;
+mod shared;
 pub mod standby;
 pub mod tails;
 pub mod truncate;

@@ -44,7 +44,10 @@ pub fn perform(tx: &mut Transaction<'_>, step: &StandbyStep) -> Result<Outcome, 
             Ok(tx.save_without_ctime(inode, flags | ChangeFlags::ATTRIBUTES).map(drop)?)
         }
         StandbyStep::SetXattrs { lin, xattrs } => keeping_times(tx, &[*lin], |tx| set_xattrs(tx, *lin, xattrs)),
-        StandbyStep::Write { lin, dropped, content } => replace_extents(tx, *lin, dropped, content),
+        StandbyStep::Write { lin, dropped, content, shared } => {
+            replace_extents(tx, *lin, dropped, content)?;
+            super::shared::import(tx, *lin, shared)
+        }
         &StandbyStep::RestoreExtent { lin, snapshot, offset, length } => {
             let (snapshot, length, from_offset, to_offset) = (Some(snapshot), length.into(), offset, offset);
             let clone = CloneRange { from: lin, snapshot, from_offset, to: lin, to_offset, length, mtime: None };
@@ -55,8 +58,7 @@ pub fn perform(tx: &mut Transaction<'_>, step: &StandbyStep) -> Result<Outcome, 
                 let content = ContentKey { lin: clone.to, since };
                 let end = ExtentKey { content, offset: clone.to_offset.saturating_add(clone.length) };
                 let truncations = tx.truncations(content)?;
-                let found = tree::extent_across(&*tx, ReadPoint::Head, end)?;
-                drop_whole(tx, &truncations, found)?;
+                drop_across(tx, &truncations, end)?;
             }
             clone::clone_extent(tx, clone)?;
             tx.check_placement_later(clone.to)?;
@@ -212,10 +214,15 @@ fn drop_replaced(tx: &mut Transaction<'_>, content: ContentKey, dropped: &[u64],
     }
     for NewExtent { extent, .. } in new {
         let end = ExtentKey { content, offset: extent.offset.saturating_add(extent.length.into()) };
-        let found = tree::extent_across(&*tx, ReadPoint::Head, end)?;
-        drop_whole(tx, &truncations, found)?;
+        drop_across(tx, &truncations, end)?;
     }
     Ok(())
+}
+
+/// Drops the extent that starts before `at` and ends after it, if there is one.
+pub(super) fn drop_across(tx: &mut Transaction<'_>, pending: &Truncations, at: ExtentKey) -> Result<()> {
+    let found = tree::extent_across(&*tx, ReadPoint::Head, at)?;
+    drop_whole(tx, pending, found)
 }
 
 fn drop_whole(tx: &mut Transaction<'_>, pending: &Truncations, found: Option<KeyAndVersion<Extents>>) -> Result<()> {

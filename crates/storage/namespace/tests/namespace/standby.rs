@@ -57,7 +57,7 @@ fn lin_that_is_created_again_is_listed_once_in_every_diff() {
                 let inode = NewInode::new(FileKind::File, 0o644);
                 let anchor = Anchor::Entry(Lin::ROOT, name("file"));
                 let ctime = fixture.next_time();
-                import(&mut fixture, ImportStep::Create { lin, inode, ctime, anchor });
+                import(&mut fixture, ImportStep::Create { lin, inode, ctime, anchor, shared: Vec::new() });
             }
         }
         if snapshots.len() > 6 {

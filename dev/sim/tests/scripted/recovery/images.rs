@@ -131,7 +131,7 @@ fn recovery_keeps_blocks_whole_and_clones_shared() {
         let allocated_before = allocated(&old);
         old_site.node(1).kill().unwrap();
 
-        let new_site = Cluster::formed(1).unwrap();
+        let new_site = Cluster::formed(3).unwrap();
         let new = new_site.cli(1).in_dir(old.dir());
         let job = new.json("cluster recover --kit DIR/kit");
         let after = Guest::new(&new_site).footprint("/data", &IMAGES, None);
@@ -147,6 +147,48 @@ fn recovery_keeps_blocks_whole_and_clones_shared() {
         for name in ["small-clone", "large-clone-clone"] {
             assert!(new.bytes(&format!("fs cat /data/{name}")) == std::fs::read(files.join(name)).unwrap(), "{name}");
         }
+    });
+}
+
+#[test]
+fn instant_recovery_keeps_clones_shared() {
+    simulate(|| {
+        let (mut old_site, old) = start_old(&["fs mkdir /data"]);
+        let guest = Guest::new(&old_site);
+        guest.make_images(&testkit::seed());
+        let before = guest.footprint("/data", &IMAGES, back_up(&old));
+        let files = old.download("fs get -r /data");
+        old_site.node(1).kill().unwrap();
+
+        let new_site = Cluster::formed(1).unwrap();
+        let new = new_site.cli(1).in_dir(old.dir());
+        new.all_ok(&["cluster recover --kit DIR/kit --instant", "fsck"]);
+        let after = Guest::new(&new_site).footprint("/data", &IMAGES, None);
+        assert!(after.is_within(&before), "{before:?} became {after:?}");
+        assert_same(&files, &new.download("fs get -r /data"));
+    });
+}
+
+#[test]
+fn restored_clones_under_different_placement_rules_get_blocks_of_their_own() {
+    simulate(|| {
+        let (mut old_site, old) = start_old(&["node update n1 --rank A", "fs mkdir -p /data/ruled"]);
+        old.all_ok(&[
+            "placement set /data/ruled --rank A",
+            "fs put DIR/block /data/free",
+            "fs put DIR/block /data/ruled/copy",
+        ]);
+        old.ok("fs clone /data/free /data/clone");
+        back_up(&old);
+        old_site.node(1).kill().unwrap();
+
+        let new_site = Cluster::formed(1).unwrap();
+        let new = new_site.cli(1).in_dir(old.dir());
+        new.all_ok(&["node update n1 --rank A", "cluster recover --kit DIR/kit", "fsck"]);
+        let guest = Guest::new(&new_site);
+        let blocks = |names: &[&str]| guest.footprint("/data", names, None).blocks;
+        assert_eq!(blocks(&["free", "clone"]), blocks(&["free"]));
+        assert_eq!(blocks(&["free", "ruled/copy"]), 2 * blocks(&["free"]));
     });
 }
 

@@ -4,6 +4,7 @@ mod allocation;
 mod clones;
 mod fragmentation;
 mod holes;
+mod imports;
 mod patches;
 mod tails;
 mod truncate;

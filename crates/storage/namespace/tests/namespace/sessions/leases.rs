@@ -242,7 +242,13 @@ fn restore_waits_for_leases_and_recovery_cancels_reservations() {
     };
     let mkdir = |parent, lin| {
         let inode = NewInode::new(FileKind::Directory, 0o755);
-        import(ImportStep::Create { lin, inode, ctime: fixture.next_time(), anchor: Anchor::Entry(parent, name("d")) })
+        import(ImportStep::Create {
+            lin,
+            inode,
+            ctime: fixture.next_time(),
+            anchor: Anchor::Entry(parent, name("d")),
+            shared: Vec::new(),
+        })
     };
     let steps = vec![mkdir(Lin::ROOT, before.next()), mkdir(before.next(), before.next().next())];
     let results = fixture.apply(steps.clone());
