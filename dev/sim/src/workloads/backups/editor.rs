@@ -5,13 +5,14 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-use client::{ClientError, Session};
+use client::{ClientError, FileUpdate, Piece, Session};
 use runtime::{Clock, Seed};
 use types::{
-    AttributeChanges, Change, Create, FileKind, Lin, Name, NewInode, Removal, Rename, RenameMode, Timestamp, XattrMode,
+    AttributeChanges, Change, Clearing, Create, FileKind, Lin, Name, NewInode, Removal, Rename, RenameMode, Timestamp,
+    XattrMode,
 };
 
-use super::tree::{Action, Edit, Inode, XATTR};
+use super::tree::{Action, Edit, Inode, STAGING, XATTR};
 use crate::checkers::restorable::History;
 use crate::{Process, Run};
 
@@ -79,7 +80,8 @@ impl Editing {
 }
 
 async fn perform(session: &Session, Edit { path, action }: Edit) -> Result<(), ClientError> {
-    let is_about_name = matches!(action, Action::Create(_) | Action::RenameTo(_) | Action::Remove(_));
+    let is_about_name =
+        matches!(action, Action::Create(_) | Action::CloneOf { .. } | Action::RenameTo(_) | Action::Remove(_));
     let lin = if is_about_name { find_parent(session, &path).await? } else { find(session, &path).await? };
     let name = last_name(&path);
     let set = |changes| Change::SetAttributes { lin, changes };
@@ -87,6 +89,21 @@ async fn perform(session: &Session, Edit { path, action }: Edit) -> Result<(), C
         Action::Create(inode) => return Box::pin(create(session, lin, name, inode)).await,
         Action::Write { offset, bytes, mtime } => {
             return Box::pin(session.write_at(lin, offset as u64, bytes, Some(timestamp(mtime)))).await;
+        }
+        Action::Scatter { sectors, mtime } => {
+            let ranges = sectors.into_iter().map(|(offset, bytes)| Piece { offset: offset as u64, bytes }).collect();
+            let update = FileUpdate { lin, created_in: None, ranges, mtime: timestamp(mtime), attributes: None };
+            for staged in Box::pin(session.stage(vec![update])).await? {
+                Box::pin(session.publish_update(staged)).await?;
+            }
+            return Ok(());
+        }
+        Action::Discard { range, mtime } => {
+            let (offset, length) = (range.start as u64, range.len() as u64);
+            Change::ClearRange { lin, offset, length, clearing: Clearing::KeepLength, mtime: Some(timestamp(mtime)) }
+        }
+        Action::CloneOf { source, mtime } => {
+            Change::rename(Box::pin(stage_clone(session, &source, mtime)).await?, (lin, name), RenameMode::NoReplace)
         }
         Action::Truncate { length, mtime } => {
             set(AttributeChanges { size: Some(length as u64), mtime: Some(timestamp(mtime)), ..Default::default() })
@@ -116,6 +133,14 @@ async fn create(session: &Session, parent: Lin, name: Name, inode: Inode) -> Res
     let mut writer = session.write_file(Create { replace: true, ..Create::new(parent, name, new) });
     Box::pin(writer.write(0, &inode.content)).await?;
     Box::pin(writer.finish()).await.map(drop)
+}
+
+/// Clones a file into the staging directory, and returns the clone's entry.
+async fn stage_clone(session: &Session, source: &Path, mtime: i64) -> Result<(Lin, Name), ClientError> {
+    let (parent, name) = (find(session, STAGING.as_ref()).await?, crate::workloads::name(&session.id().to_string()));
+    let inode = NewInode { mtime: Some(timestamp(mtime)), ..NewInode::new(FileKind::File, 0o644) };
+    session.clone_file(find(session, source).await?, None, Create::new(parent, name.clone(), inode)).await?;
+    Ok((parent, name))
 }
 
 async fn find(session: &Session, path: &Path) -> Result<Lin, ClientError> {

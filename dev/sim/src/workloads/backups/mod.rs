@@ -16,7 +16,7 @@ use runtime::Seed;
 use self::editor::Editor;
 use self::locks::Locks;
 use self::mover::{Mover, url};
-use self::tree::{EXCLUDES, INSIDE, OUTSIDE};
+use self::tree::{EXCLUDES, INSIDE, OUTSIDE, STAGING};
 use super::operator::{Operator, number};
 use crate::checkers::exclusive;
 use crate::checkers::restorable::{History, Rescue};
@@ -174,7 +174,7 @@ impl Workload for Backups {
                 bucket_options(0)
             ),
             WRITE_KIT.to_owned(),
-            format!("fs mkdir -p {INSIDE} {OUTSIDE}"),
+            format!("fs mkdir -p {INSIDE} {OUTSIDE} {STAGING}"),
             format!("policy create nightly {INSIDE} --site cloud --keep-last {} {EXCLUDES}{journal}", self.kept),
             // It never runs, but lets `fs tier` take files that have moved out, and that only expiring backups have.
             format!("policy create idle {OUTSIDE} --site cloud"),
@@ -240,6 +240,9 @@ impl Workload for Backups {
     fn remove_data(&mut self, _: &Run) -> Result<bool, Failure> {
         // This releases the snapshot of the last backup.
         self.backups.delete("policy delete nightly")?;
-        [INSIDE, OUTSIDE].iter().try_for_each(|path| self.backups.delete(&format!("fs rm -r {path}"))).map(|()| true)
+        [INSIDE, OUTSIDE, STAGING]
+            .iter()
+            .try_for_each(|path| self.backups.delete(&format!("fs rm -r {path}")))
+            .map(|()| true)
     }
 }

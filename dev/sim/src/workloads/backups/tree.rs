@@ -1,6 +1,7 @@
 //! A model of two directory trees, one inside a policy and one outside, and random atomic edits of them.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -12,6 +13,8 @@ use crate::run::pick;
 /// The policy's path.
 pub(crate) const INSIDE: &str = "/backups";
 pub(crate) const OUTSIDE: &str = "/elsewhere";
+/// Clones are made here, where no check looks, and then moved into a tree at once.
+pub(super) const STAGING: &str = "/staging";
 /// With the second pattern, the rename of a directory includes or excludes entries that have not changed.
 pub(super) const EXCLUDES: &str = "--exclude *.tmp --exclude **/a/b";
 pub(crate) const XATTR: &str = "user.label";
@@ -24,6 +27,11 @@ const EDITS_PER_RETIREMENT: u64 = 40;
 const COMMON_CONTENTS: u64 = 8;
 /// Sizes are spread over the powers of two up to this one, so that some files are inline and some can be erasure-coded.
 const SIZE_BITS_MAX: u64 = 18;
+/// Scattered writes make a file an image of up to this many sectors. That is over 1 MiB, from which on filled holes are listed.
+const IMAGE_SECTORS: u64 = 2600;
+const SECTOR: usize = 512;
+/// The most sectors of one scattered write. A few become tails, and many a packed block.
+const SCATTERED_MAX: u64 = 200;
 
 /// Returns whether [`EXCLUDES`] leave a path in the backup.
 pub(crate) fn is_included(path: &Path) -> bool {
@@ -50,6 +58,21 @@ pub(crate) enum Action {
     Write {
         offset: usize,
         bytes: Bytes,
+        mtime: i64,
+    },
+    /// Overwrites sectors, by their offsets.
+    Scatter {
+        sectors: BTreeMap<usize, Bytes>,
+        mtime: i64,
+    },
+    /// Punches a hole.
+    Discard {
+        range: Range<usize>,
+        mtime: i64,
+    },
+    /// Creates a clone, which gets the content of `source`.
+    CloneOf {
+        source: PathBuf,
         mtime: i64,
     },
     Truncate {
@@ -119,10 +142,18 @@ impl Tree {
     pub(crate) fn apply(&mut self, Edit { path, action }: Edit) {
         match action {
             Action::Create(inode) => self.insert(path, self.inodes.len() as u64, inode),
-            Action::Write { offset, bytes, mtime } => self.inode_mut(&path).modify(mtime, |content| {
-                content.resize(content.len().max(offset + bytes.len()), 0);
-                content.splice(offset..offset + bytes.len(), bytes);
+            Action::Write { offset, bytes, mtime } => {
+                self.inode_mut(&path).modify(mtime, |content| overwrite(content, offset, bytes));
+            }
+            Action::Scatter { sectors, mtime } => self.inode_mut(&path).modify(mtime, |content| {
+                sectors.into_iter().for_each(|(offset, bytes)| overwrite(content, offset, bytes));
             }),
+            Action::Discard { range, mtime } => self.inode_mut(&path).modify(mtime, |content| {
+                overwrite(content, range.start, vec![0; range.len()].into());
+            }),
+            Action::CloneOf { source, mtime } => {
+                self.insert(path, self.inodes.len() as u64, Inode::file(self.inode(&source).content.clone(), mtime));
+            }
             Action::Truncate { length, mtime } => {
                 self.inode_mut(&path).modify(mtime, |content| content.resize(length, 0));
             }
@@ -162,11 +193,12 @@ impl Tree {
         let is_free = !self.names.contains_key(&new);
         let path = pick(seed, &paths);
         let kind = self.inode(&path).kind;
-        let position = seed.below(self.inode(&path).content.len() as u64 + 5000) as usize;
+        let length = self.inode(&path).content.len();
+        let position = seed.below(length as u64 + 5000) as usize;
         let mtime = seed.below(1 << 30).cast_signed();
         let create = |inode| Some(Edit { path: new.clone(), action: Action::Create(inode) });
         let has_room = self.below(Path::new(INSIDE)).len() as u64 <= ENTRIES / 2 + seed.below(ENTRIES);
-        let action = match seed.below(24) {
+        let action = match seed.below(30) {
             0..7 if has_room && new.starts_with(INSIDE) && !directories.contains(&&new) => {
                 return create(Inode::file(content(seed), mtime));
             }
@@ -179,6 +211,13 @@ impl Tree {
             15..17 if has_room && is_free && kind == FileKind::File => Action::LinkTo(new),
             17..21 if is_free && !new.starts_with(&path) => Action::RenameTo(new),
             21..24 if self.below(&path).len() == 1 => Action::Remove(kind),
+            24..27 if kind == FileKind::File => Action::Scatter { sectors: sectors(seed), mtime },
+            27 if kind == FileKind::File && position < length => {
+                Action::Discard { range: position..length.min(position + 1 + seed.below(200_000) as usize), mtime }
+            }
+            28..30 if has_room && is_free && kind == FileKind::File && new.starts_with(INSIDE) => {
+                return Some(Edit { path: new, action: Action::CloneOf { source: path, mtime } });
+            }
             _ => return None,
         };
         Some(Edit { path, action })
@@ -209,6 +248,16 @@ impl Inode {
 /// Worlds are on tmpfs, which has user attributes since Linux 6.6.
 fn can_restore_xattrs() -> bool {
     rustix::fs::getxattr("/dev/shm", XATTR, &mut [0_u8; 0]) != Err(rustix::io::Errno::NOTSUP)
+}
+
+fn overwrite(content: &mut Vec<u8>, offset: usize, bytes: Bytes) {
+    content.resize(content.len().max(offset + bytes.len()), 0);
+    content.splice(offset..offset + bytes.len(), bytes);
+}
+
+fn sectors(seed: &Seed) -> BTreeMap<usize, Bytes> {
+    let sector = |_| (seed.below(IMAGE_SECTORS) as usize * SECTOR, testkit::noise(seed.u64(), SECTOR).into());
+    (0..=seed.below(SCATTERED_MAX)).map(sector).collect()
 }
 
 fn content(seed: &Seed) -> Bytes {

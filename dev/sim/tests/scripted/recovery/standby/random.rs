@@ -1,16 +1,16 @@
 //! After random changes, backups, prunes and faults on both sides, the standby always equals some recovery point.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::{Client, Options, Session};
+use client::{Client, FileUpdate, Options, Parts, Piece, Session};
 use runtime::Seed;
 use sim::cluster::{Cli, Cluster, Runtime, simulate, sleep};
 use types::{
-    AttributeChanges, Change, Clearing, Create, FileKind, Lin, Name, NewInode, Outcome, Removal, Rename, RenameMode,
-    XattrMode,
+    AttributeChanges, Change, Clearing, CloneRange, Create, FileKind, Lin, Name, NewInode, Outcome, Removal, Rename,
+    RenameMode, Timestamp, XattrMode,
 };
 
 use super::{FOLLOW, assert_continues_backups, listing, start_primary, wait_until_equal};
@@ -64,6 +64,17 @@ impl Writer {
         }
     }
 
+    /// Overwrites random sectors of a file, as of a disk image. A few become tails, and many a packed block.
+    fn scatter(&self, lin: Lin) -> bool {
+        let offsets: BTreeSet<_> = (0..=self.seed.below(200)).map(|_| self.seed.below(2600) * 512).collect();
+        let piece = |offset| Piece { offset, bytes: testkit::noise(self.seed.u64(), 512).into() };
+        let mtime = Timestamp { seconds: self.seed.below(1 << 30).cast_signed(), nanoseconds: 0 };
+        let ranges = offsets.into_iter().map(piece).collect();
+        let update = FileUpdate { lin, created_in: None, ranges, mtime, attributes: None };
+        let Ok(mut staged) = self.runtime.block_on(self.session.stage(vec![update])) else { return false };
+        self.runtime.block_on(self.session.publish_update(staged.remove(0))).is_ok()
+    }
+
     /// Returns whether the cluster has accepted the change.
     fn change(&mut self) -> bool {
         let [parent, to_parent] = [(); 2].map(|()| self.pick(&self.directories));
@@ -71,7 +82,7 @@ impl Writer {
         let lin = self.pick(&self.files);
         let offset = self.seed.below(self.pick(&[1, 3000, 400_000]));
         let xattr = Bytes::from(format!("user.{name}"));
-        let change = match self.seed.below(16) {
+        let change = match self.seed.below(21) {
             0..=1 => Change::Create(Create::new(parent, name, NewInode::new(FileKind::Directory, 0o755))),
             2..=3 => Change::Create(Create {
                 replace: true,
@@ -92,6 +103,21 @@ impl Writer {
             }
             11 => Change::RemoveXattr { lin, name: xattr },
             12 => Change::ClearRange { lin, offset, length: 2000, clearing: Clearing::Extend, mtime: None },
+            13..=15 => return self.scatter(lin),
+            16..=17 => {
+                let from = self.pick(&self.files);
+                let source = self.runtime.block_on(self.session.client().describe(from, Parts::default(), None));
+                let Some(length) = source.ok().map(|source| source.attributes.size) else { return false };
+                Change::Clone(CloneRange {
+                    from,
+                    snapshot: None,
+                    from_offset: 0,
+                    to: lin,
+                    to_offset: 0,
+                    length,
+                    mtime: None,
+                })
+            }
             _ => {
                 let bytes = self.bytes(self.pick(&[100, 5000, 200_000]));
                 return self.runtime.block_on(self.session.write_at(lin, offset, bytes, None)).is_ok();
