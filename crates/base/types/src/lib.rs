@@ -81,7 +81,7 @@ pub use fs::attributes::{
 pub use fs::change::{Change, Content, Create, NewInode, Removal, Rename, RenameMode, XattrMode};
 pub use fs::extent::{
     BLOCK_LENGTH_MAX, BlockPart, BlockRange, Extent, FILE_TAILS_LENGTH_MAX, FileExtent, INLINE_LENGTH_MAX, NewExtent,
-    PublishedExtent, ReplicaSet, Seek, TAIL_LENGTH_MAX, Tail,
+    PACKED_SPAN, PublishedExtent, ReplicaSet, Seek, TAIL_LENGTH_MAX, Tail,
 };
 pub use fs::lease::{
     ACQUIRED_LEASES_MAX, Headroom, LEASE_VALIDITY, LEASED_LINKS_MAX, LEASES_MAX, LeaseConflict, LeaseMode,

@@ -26,7 +26,7 @@ pub struct RestoreOptions {
     /// Files per window that have several extents. Only these stay open while their data is fetched.
     pub window_open_files: usize,
     /// Approximate bytes of blocks per window. A window holds only their locations in memory. Within a file it ends at a multiple
-    /// of this, which should be a multiple of the 512 MiB within which clients pack scattered writes.
+    /// of this, which should be a multiple of [`types::PACKED_SPAN`].
     pub window_bytes: u64,
     /// The limits on requests.
     pub reads: ReadOptions,
@@ -44,7 +44,7 @@ impl RestoreOptions {
             window_files: 32 << 10,
             // A quarter of the limit: four windows, and a file may keep its directory open.
             window_open_files: descriptor_share(32, 1024),
-            window_bytes: 512 << 20,
+            window_bytes: types::PACKED_SPAN,
             // Another quarter: a connection, a file and two directories each.
             reads: ReadOptions { reads_max: descriptor_share(16, 32), ..ReadOptions::default() },
         }

@@ -7,6 +7,9 @@ use crate::{BlockId, Digest, PgId, PgVersion, Revision};
 
 /// The maximum uncompressed length of a block, in bytes.
 pub const BLOCK_LENGTH_MAX: u32 = 4 << 20;
+/// A block that packs scattered writes stays within an aligned part of its file of this many bytes. A restore works through a large
+/// file in such parts, and downloads a block once for each that uses it.
+pub const PACKED_SPAN: u64 = 512 << 20;
 /// The maximum length of content stored in the inode itself, in bytes.
 pub const INLINE_LENGTH_MAX: usize = 4096;
 /// The maximum length of a file's [`Tail`], in bytes.

@@ -9,14 +9,10 @@ use std::ops::Range;
 use block::{CHUNK_LENGTH_AVERAGE, CHUNK_LENGTH_MIN, Chunker, ChunkerOptions};
 use bytes::Bytes;
 use runtime::buffers::Buffer;
-use types::{Extent, NewExtent};
+use types::{Extent, NewExtent, PACKED_SPAN};
 
 use crate::blocks::put::PlainBlock;
 use crate::{Piece, PlacementKey};
-
-/// A block stays within an aligned part of its file of this many bytes. A restore works through a large file in such parts, and
-/// downloads a block once for each that uses it.
-const PACKED_SPAN: u64 = 512 << 20;
 
 /// For each block, the file ranges that it holds, in order.
 #[derive(Debug, Default)]

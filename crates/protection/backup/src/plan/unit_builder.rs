@@ -10,7 +10,7 @@ use super::{Item, Unit};
 
 /// Maximum ranges per file. Bounds the plan for sparse files, which can be 8 EiB long.
 const RANGES_MAX: u64 = 4096;
-/// A block that packs scattered writes lies within this many aligned ranges: 512 MiB by default.
+/// The ranges of the default length in a [`types::PACKED_SPAN`].
 const RANGES_PER_SPAN: u64 = 2;
 /// Maximum items for the changes within one range or span. More are joined, because it is then faster to compare what lies between.
 const CHANGES_MAX: usize = 2000;

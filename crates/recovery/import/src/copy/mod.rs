@@ -27,7 +27,7 @@ use types::{
 };
 
 use self::fetch::read_options;
-use self::parts::{Part, Parts, SPAN_LENGTH, WINDOW_ROWS_MAX};
+use self::parts::{Part, Parts, WINDOW_ROWS_MAX};
 use self::session::Publisher;
 use self::store::Stored;
 use crate::job::{Job, PathFailure, Report};
@@ -178,7 +178,7 @@ impl Copier<'_> {
     async fn remaining_parts(&self, source: Lin, lin: Lin, written: u64) -> Result<Parts<'_>> {
         let mut parts = Parts::new(self.backup.extents_of(source).await?, written, &self.job.scope);
         if written > 0 {
-            let from = written.saturating_sub(SPAN_LENGTH);
+            let from = written.saturating_sub(types::PACKED_SPAN);
             for present in self.context.state.read(move |view| view.extents(lin, from, WINDOW_ROWS_MAX)).await? {
                 parts.add_present(self.backup.keys().keyed(&present.extent.digest), &present.extent);
             }

@@ -7,15 +7,13 @@ use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use repo::{ExtentRecord, ExtentRow, KeyedDigest, RowStream};
-use types::{Digest, ExtentSource, INLINE_LENGTH_MAX, Lin, SharedExtent};
+use types::{Digest, ExtentSource, INLINE_LENGTH_MAX, Lin, PACKED_SPAN, SharedExtent};
 
 use super::fetch::Wanted;
 use crate::Result;
 use crate::job::Scope;
 use crate::plan::{Item, UNIT_BYTES, UNIT_ROWS};
 
-/// A block that packs scattered writes lies within an aligned range of this many bytes.
-pub const SPAN_LENGTH: u64 = 512 << 20;
 /// The most extents that are read ahead, and the most blocks that are remembered: a span of 4 KiB writes, in about 20 MiB each.
 pub const WINDOW_ROWS_MAX: usize = 1 << 17;
 
@@ -163,7 +161,7 @@ impl<'a> Parts<'a> {
             && let Some(row) = self.rows.next().await?
         {
             let Some(extent) = row.extent.filter(|_| row.offset >= self.start) else { continue };
-            let leaves_span = extents.last().is_some_and(|(last, _)| last / SPAN_LENGTH != row.offset / SPAN_LENGTH);
+            let leaves_span = extents.last().is_some_and(|(last, _)| last / PACKED_SPAN != row.offset / PACKED_SPAN);
             if leaves_span && extents.len() >= UNIT_ROWS {
                 self.following = Some((row.offset, extent));
                 break;

@@ -22,7 +22,7 @@ use crate::storage::{Inode, Read as _, Rows as _, Transaction};
 /// Fragmentation is measured in aligned windows of this many bytes.
 pub const WINDOW_LENGTH: u64 = 1 << 20;
 /// No block packs ranges from two aligned regions of this many bytes.
-const REGION_LENGTH: u64 = 512 << 20;
+const REGION_LENGTH: u64 = types::PACKED_SPAN;
 /// The bytes that may be rewritten for each byte that a client overwrites or discards.
 const BUDGET_FACTOR: u64 = 3;
 /// A shorter write counts like an overwrite even in a hole or at the end, or a log could have an extent for each line for ever.
