@@ -183,6 +183,7 @@ mod tests {
                 to: Some(EventPlace::new(Lin(parent), to)),
                 displaced: Some(Lin(6)),
                 count: 1,
+                links: types::OtherLinks::default(),
             };
             let mut changes = Changes::default();
             changes.add(&event, &[(&share, b"/hr/".to_vec())]);

@@ -175,6 +175,20 @@ impl EventPlace {
     }
 }
 
+/// The names that a hard-linked file had besides the one in its event.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OtherLinks {
+    /// At most [`Self::PLACES_MAX`] of them.
+    pub places: Vec<EventPlace>,
+    /// Whether the file had further names.
+    pub has_more: bool,
+}
+
+impl OtherLinks {
+    /// Bounds the size and the cost of an event, however many links its file has.
+    pub const PLACES_MAX: usize = 4;
+}
+
 /// An entry of the file audit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileEvent {
@@ -198,12 +212,20 @@ pub struct FileEvent {
     pub displaced: Option<Lin>,
     /// How often a read or a denial happened; otherwise 1.
     pub count: u32,
+    /// The file's other names, unless the event renames or removes one name.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub links: OtherLinks,
 }
 
 impl FileEvent {
     /// Returns the name concerned, and then the new one if there is one.
     pub fn places(&self) -> impl Iterator<Item = &EventPlace> {
         std::iter::once(&self.place).chain(&self.to)
+    }
+
+    /// Returns [`Self::places`], and then the other names that are recorded.
+    pub fn all_places(&self) -> impl Iterator<Item = &EventPlace> {
+        self.places().chain(&self.links.places)
     }
 
     /// Returns whether the event is a deletion that has moved the file to a recycle bin.
@@ -267,7 +289,7 @@ impl ActorFilter {
 pub struct FileEventFilter {
     /// Who did it.
     pub actor: ActorFilter,
-    /// The old or the new name must be this path, or beneath it.
+    /// One of the names in the event must be this path, or beneath it.
     pub path: Option<Bytes>,
     /// What was done. [`FileAction::Delete`] also selects the moves to recycle bins.
     pub action: Option<FileAction>,
@@ -278,7 +300,7 @@ pub struct FileEventFilter {
 impl FileEventFilter {
     /// Returns whether the event meets every condition.
     pub fn matches(&self, event: &FileEvent) -> bool {
-        let concerns = |path: &[u8]| event.places().any(|place| place.is_within(path));
+        let concerns = |path: &[u8]| event.all_places().any(|place| place.is_within(path));
         self.action
             .is_none_or(|action| action == event.action || (action == FileAction::Delete && event.is_recycling()))
             && self.since.is_none_or(|since| event.at >= since)
@@ -376,6 +398,7 @@ mod tests {
             to: Some(EventPlace::new(Lin(3), "/home/bob/plan")),
             displaced: None,
             count: 1,
+            links: OtherLinks::default(),
         }
     }
 

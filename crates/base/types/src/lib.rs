@@ -69,7 +69,7 @@ pub use error::kind::ErrorKind;
 pub use error::operation::OperationError;
 pub use file_audit::{
     Actor, ActorFilter, ActorIdentity, EventPlace, Expected, FileAccess, FileAction, FileAuditGap, FileAuditOperation,
-    FileAuditor, FileEvent, FileEventFilter, Guarded, Origin, Protocol,
+    FileAuditor, FileEvent, FileEventFilter, Guarded, Origin, OtherLinks, Protocol,
 };
 pub use fs::allowance::{
     ALLOWANCE_BYTES, ALLOWANCE_CHANGES, AllowanceOperation, AllowanceRequest, ExportTerms, NAME_CHARGE, Place,

@@ -273,6 +273,7 @@ fn file_message(host: &str, event: &FileEvent, directory: &Directory) -> String 
     let priority = if event.action == FileAction::Denied { PRIORITY_REJECTED } else { PRIORITY_ALLOWED };
     let principal = event.actor.principal.as_ref().map(|principal| principal.to_string().replace('"', ""));
     let new_path = event.to.as_ref().map(|to| format!(" new_path=\"{}\"", to.path.escape_ascii()));
+    let other_paths = event.links.places.iter().map(|link| format!(" other_path=\"{}\"", link.path.escape_ascii()));
     // The paths come last, because a receiver may cut a long message.
     format!(
         "{} revision={} action={action} user=\"{}\" uid={} verified={verified} principal=\"{}\" address={} protocol={protocol} \
@@ -285,7 +286,7 @@ fn file_message(host: &str, event: &FileEvent, directory: &Directory) -> String 
         if address.is_empty() { "-" } else { address.as_str() },
         event.count,
         event.place.path.escape_ascii(),
-        new_path.unwrap_or_default(),
+        String::from_iter(new_path.into_iter().chain(other_paths)),
     )
 }
 
@@ -327,11 +328,12 @@ mod tests {
             to: Some(EventPlace::new(Lin::ROOT, "/\u{e9}")),
             displaced: None,
             count: 1,
+            links: types::OtherLinks { places: vec![EventPlace::new(Lin::ROOT, "/b\"")], has_more: false },
         };
         let expected = concat!(
             "<110>1 1970-01-01T00:00:07.000000Z nas holdfast - file.rename - revision=9 action=file.rename ",
             r#"user="root" uid=0 verified=false principal="client eve" address=192.0.2.7 protocol=native count=1 "#,
-            r#"path="/a\" user=\"ann\n" new_path="/\xc3\xa9""#
+            r#"path="/a\" user=\"ann\n" new_path="/\xc3\xa9" other_path="/b\"""#
         );
         assert_eq!(file_message("nas", &event, &Directory::new(DirectoryRecords::default())), expected);
     }

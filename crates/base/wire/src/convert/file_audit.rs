@@ -28,5 +28,7 @@ pub fn event_message(event: FileEvent, directory: &Directory) -> v1::FileEvent {
         lin: event.lin.0,
         count: event.count,
         directory: event.kind == FileKind::Directory,
+        other_paths: event.links.places.into_iter().map(|link| link.path).collect(),
+        has_more_paths: event.links.has_more,
     }
 }

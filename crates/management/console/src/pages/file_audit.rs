@@ -122,9 +122,15 @@ fn table(events: &[v1::FileEvent]) -> impl Render {
     let badge = |action| ui::badge(tone(action), action);
     let moved = |path: &[u8]| html! { @if !path.is_empty() { " → " (ui::name(path)) } };
     let times = |count: u32| html! { @if count > 1 { " " span.muted { (format::count(count.into())) " times" } } };
+    let links = |event: &v1::FileEvent| {
+        html! {
+            @for path in &event.other_paths { br; span.muted { "also " } (ui::name(path)) }
+            @if event.has_more_paths { " " span.muted { "and more" } }
+        }
+    };
     ui::Table::of(events)
         .styled("Time", "nowrap", |event| html! { @if let Some(at) = event.at { (ui::time(at.seconds)) } })
         .styled("User", "principal", |event| actor(event.actor.as_ref()))
         .styled("Action", "nowrap", |event| html! { (badge(&event.action)) (times(event.count)) })
-        .column("Path", |event| html! { (ui::name(&event.path)) (moved(&event.new_path)) })
+        .column("Path", |event| html! { (ui::name(&event.path)) (moved(&event.new_path)) (links(event)) })
 }

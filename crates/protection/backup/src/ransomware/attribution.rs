@@ -204,6 +204,7 @@ mod tests {
                 to: words.get(3).map(place),
                 displaced,
                 count: 1,
+                links: types::OtherLinks::default(),
             });
         }
         let mut search = Search {

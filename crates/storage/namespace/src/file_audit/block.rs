@@ -1,7 +1,7 @@
 //! Packs, unpacks and reads blocks of events.
 
 use bytes::Bytes;
-use types::{EventPlace, FileEvent, Revision, Timestamp};
+use types::{EventPlace, FileEvent, OtherLinks, Revision, Timestamp};
 
 use crate::error::{Result, StoreError};
 use crate::schema::family::Family;
@@ -50,7 +50,9 @@ impl Previous {
         self.at = at;
         let place = self.pack_place(&event.place);
         let to = event.to.as_ref().map(|to| self.pack_place(to));
-        PackedEvent { step, at: new_time, actor, action, lin, kind, place, to, displaced, count }
+        let links = event.links.places.iter().map(|link| self.pack_place(link)).collect();
+        let has_more_links = event.links.has_more;
+        PackedEvent { step, at: new_time, actor, action, lin, kind, place, to, displaced, count, links, has_more_links }
     }
 
     fn pack_place(&mut self, place: &EventPlace) -> PackedPlace {
@@ -69,7 +71,10 @@ impl Previous {
             Some(to) => Some(self.unpack_place(to)?),
             None => None,
         };
-        Some(FileEvent { revision: self.revision, at: self.at, actor, action, lin, kind, place, to, displaced, count })
+        let places = packed.links.iter().map(|link| self.unpack_place(link)).collect::<Option<_>>()?;
+        let links = OtherLinks { places, has_more: packed.has_more_links };
+        let Self { revision, at, .. } = *self;
+        Some(FileEvent { revision, at, actor, action, lin, kind, place, to, displaced, count, links })
     }
 
     fn unpack_place(&mut self, packed: &PackedPlace) -> Option<EventPlace> {
@@ -82,7 +87,7 @@ impl Previous {
 
 /// Returns the size of an unpacked event.
 pub fn estimated_bytes(event: &FileEvent) -> u64 {
-    (EVENT_BYTES + event.places().map(|place| place.path.len()).sum::<usize>()) as u64
+    (EVENT_BYTES + event.all_places().map(|place| place.path.len()).sum::<usize>()) as u64
 }
 
 /// Counts further events of the open block.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use types::{
     Actor, Append, AttributeChanges, Change, CloneRange, Create, EventPlace, FileAccess, FileAction, FileEvent,
-    FileKind, Lin, NAME_LENGTH_MAX, Name, Outcome, Rename, RenameMode, path_components,
+    FileKind, Lin, NAME_LENGTH_MAX, Name, OtherLinks, Outcome, Rename, RenameMode, path_components,
 };
 
 use crate::error::{Failure, Result};
@@ -101,7 +101,8 @@ impl Intent<'_> {
                 let Outcome::Inode(inode) = outcome else { return Ok(None) };
                 let place = tx.place_in(parent, name.as_bytes())?;
                 let entry = EntryRow { lin: inode.lin, kind: inode.kind };
-                Ok(Some(FileEvent { displaced, ..event(tx, actor, action, entry, place) }))
+                let links = if action == FileAction::Link { tx.other_links(entry, &place)? } else { OtherLinks::default() };
+                Ok(Some(FileEvent { displaced, links, ..event(tx, actor, action, entry, place) }))
             }
             Self::Remove { parent, name, entry } => {
                 let place = tx.place_in(parent, name.as_bytes())?;
@@ -137,7 +138,9 @@ fn modification_event(
         Aspect::Blocks => (FileAction::Rewrite, FileKind::File),
         Aspect::Times | Aspect::Attributes => (FileAction::SetAttributes, tx.inode(lin)?.row.kind),
     };
-    Ok(Some(event(tx, actor, action, EntryRow { lin, kind }, place)))
+    let entry = EntryRow { lin, kind };
+    let links = tx.other_links(entry, &place)?;
+    Ok(Some(FileEvent { links, ..event(tx, actor, action, entry, place) }))
 }
 
 /// Returns whether the file's latest event also stands for this change. It must follow the newest snapshot and the last gap,
@@ -180,7 +183,8 @@ pub fn access_event(tx: &mut Transaction<'_>, access: &FileAccess, count: u32) -
     }
     let entry = found.unwrap_or(EntryRow { lin: access.lin, kind: FileKind::File });
     let action = if access.is_denied { FileAction::Denied } else { FileAction::Read };
-    Ok(FileEvent { count, ..event(tx, access.actor.clone(), action, entry, place) })
+    let links = found.map(|found| tx.other_links(found, &place)).transpose()?.unwrap_or_default();
+    Ok(FileEvent { count, links, ..event(tx, access.actor.clone(), action, entry, place) })
 }
 
 /// A node reports an access up to a second late, so a file that was read and then deleted has no name any more.
@@ -195,7 +199,8 @@ fn last_known_place(tx: &mut Transaction<'_>, lin: Lin) -> Result<EventPlace> {
 fn event(tx: &Transaction<'_>, actor: Actor, action: FileAction, entry: EntryRow, place: EventPlace) -> FileEvent {
     let EntryRow { lin, kind } = entry;
     let revision = tx.revision();
-    FileEvent { revision, at: tx.now(), actor, action, lin, kind, place, to: None, displaced: None, count: 1 }
+    let links = OtherLinks::default();
+    FileEvent { revision, at: tx.now(), actor, action, lin, kind, place, to: None, displaced: None, count: 1, links }
 }
 
 impl Transaction<'_> {
@@ -214,6 +219,22 @@ impl Transaction<'_> {
         }
         let link = tree::links(&*self, ReadPoint::Head, lin).next().transpose()?;
         link.map(|(parent, name)| self.place_in(parent, name.as_bytes())).transpose()
+    }
+
+    /// Returns the first names of a file besides `place`. A client names only the inode that it writes to, so the change
+    /// concerns all of them alike.
+    fn other_links(&mut self, EntryRow { lin, kind }: EntryRow, place: &EventPlace) -> Result<OtherLinks> {
+        let inode = if kind == FileKind::Directory { None } else { version::<Inodes>(&*self, ReadPoint::Head, &lin)? };
+        let count = inode.map_or(0, |inode| inode.row.nlink.saturating_sub(1) as usize);
+        if count == 0 {
+            return Ok(OtherLinks::default());
+        }
+        let listed = count.min(OtherLinks::PLACES_MAX);
+        let first = tree::links(&*self, ReadPoint::Head, lin).take(listed + 1).collect::<Result<Vec<_>>>()?;
+        let own = place.name();
+        let others = first.iter().filter(|(parent, name)| *parent != place.parent || Some(name) != own.as_ref());
+        let places = others.take(listed).map(|(parent, name)| self.place_in(*parent, name.as_bytes()));
+        Ok(OtherLinks { places: places.collect::<Result<_>>()?, has_more: count > listed })
     }
 
     /// Each path is derived from its parent's, so the result is the same whichever ancestor is cached.

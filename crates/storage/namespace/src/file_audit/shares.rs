@@ -95,8 +95,9 @@ fn largest(shares: &mut Shares) -> Option<(&ShareKey, &mut ShareRow)> {
 /// Returns the gap that includes a later event too.
 fn widen(gap: Option<FileAuditGap>, event: FileEvent) -> FileAuditGap {
     let mut path = gap.map_or_else(|| event.place.path.clone(), |gap| gap.path);
-    for place in event.places() {
-        let pairs = path_components(&path).zip(path_components(&place.path));
+    let anywhere = event.links.has_more.then_some(b"/".as_slice());
+    for other in event.all_places().map(|place| &place.path[..]).chain(anywhere) {
+        let pairs = path_components(&path).zip(path_components(other));
         let shared: Vec<_> = pairs.take_while(|(one, other)| one == other).map(|(name, _)| name).collect();
         path = [b"/".to_vec(), shared.join(&b'/')].concat().into();
     }

@@ -26,6 +26,7 @@ pub fn summarize(events: &[FileEvent], block: &EventBlockRow) -> SummaryRow {
         block_bytes: encode(block).len() as u64,
         actors: block.actors.clone(),
         filter: bloom_filter(&keys_of(events, block, first)),
+        has_more_links: events.iter().any(|event| event.links.has_more),
     }
 }
 
@@ -36,7 +37,8 @@ pub fn sealed_bytes(summary: &SummaryRow) -> u64 {
 
 /// Returns `false` only if no event of the block matches.
 pub fn may_match(summary: &SummaryRow, filter: &FileEventFilter) -> bool {
-    let path = prefixes(filter.path.as_deref().unwrap_or_default()).last().unwrap_or(EMPTY);
+    let path = filter.path.as_deref().filter(|_| !summary.has_more_links);
+    let path = prefixes(path.unwrap_or_default()).last().unwrap_or(EMPTY);
     let has_action = |actor, action| contains(&summary.filter, mix(scope(summary.first, actor, action) ^ path));
     // A deletion that moves the file to a recycle bin is stored as a rename.
     let has = |actor: Option<usize>| {
@@ -61,7 +63,7 @@ fn keys_of(events: &[FileEvent], block: &EventBlockRow, first: Revision) -> Vec<
         let is_same = previous_scopes.replace(scopes) == Some(scopes);
         paths.clear();
         paths.push(EMPTY);
-        for place in event.places() {
+        for place in event.all_places() {
             paths.extend(prefixes(&place.path));
         }
         // Most events differ from the previous one only in their last name.

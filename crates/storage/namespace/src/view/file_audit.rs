@@ -1,11 +1,12 @@
 //! Queries of the file audit, and the open handles.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
-use types::{Actor, FileAuditGap, FileEvent, FileEventFilter, Lin, Revision, SessionId, Timestamp};
+use types::{Actor, FileAuditGap, FileEvent, FileEventFilter, Lin, Name, Revision, SessionId, Timestamp, path_components};
 
 use super::View;
-use crate::error::Result;
+use crate::error::{Failure, Result};
 use crate::file_audit::{self, block, shares, summary};
 use crate::schema::keys::{KeyRange, OpenKey, Stream, SummaryKey};
 use crate::schema::rows::{FileAuditRow, SummaryRow};
@@ -48,6 +49,51 @@ pub struct OpenHandle {
     pub session: SessionId,
     /// Who last opened it in that session, if that is known.
     pub actor: Option<Actor>,
+}
+
+/// Selects the events of one query.
+struct Selector<'a> {
+    view: &'a View,
+    filter: &'a FileEventFilter,
+    before: Revision,
+    /// Caches the results of [`Self::is_linked_at`], which may read all links of a file.
+    linked: BTreeMap<Lin, bool>,
+}
+
+impl Selector<'_> {
+    /// An event that lacks some names of its file also matches by those that the file has now. Otherwise a user could hide
+    /// a change behind a few more links.
+    fn select(&mut self, events: Vec<FileEvent>) -> Result<Vec<FileEvent>> {
+        let Self { filter, before, .. } = *self;
+        let anywhere = FileEventFilter { path: None, ..filter.clone() };
+        let mut selected = Vec::new();
+        for event in events.into_iter().filter(|event| event.revision < before) {
+            let may_match = event.links.has_more && anywhere.matches(&event);
+            if filter.matches(&event) || (may_match && self.is_linked_at(event.lin)?) {
+                selected.push(event);
+            }
+        }
+        Ok(selected)
+    }
+
+    /// Returns whether a file now has a name at or beneath the path of the filter.
+    fn is_linked_at(&mut self, lin: Lin) -> Result<bool> {
+        if let Some(known) = self.linked.get(&lin) {
+            return Ok(*known);
+        }
+        let path = self.filter.path.as_deref().unwrap_or_default();
+        let Ok(names) = path_components(path).map(|name| Name::new(name.to_vec())).collect::<Result<Vec<_>, _>>() else {
+            return Ok(false);
+        };
+        let root = names.iter().try_fold(Lin::ROOT, |parent, name| self.view.lookup(parent, name).map(|entry| entry.lin));
+        let is_linked = match root.and_then(|root| self.view.is_beneath(lin, root)) {
+            Ok(is_linked) => is_linked,
+            Err(Failure::Rejected(_)) => false,
+            Err(Failure::Store(error)) => return Err(error),
+        };
+        self.linked.insert(lin, is_linked);
+        Ok(is_linked)
+    }
 }
 
 /// The file audit. Always read at the head.
@@ -107,9 +153,8 @@ impl View {
         limit: usize,
     ) -> Result<FileEventPage> {
         let counts = file_audit::current(&self.progress).counts(stream);
-        let is_wanted = |event: &FileEvent| event.revision < before && filter.matches(event);
-        let mut events = block::read_open(&*self.rows, stream, counts)?;
-        events.retain(is_wanted);
+        let mut selector = Selector { view: self, filter, before, linked: BTreeMap::new() };
+        let mut events = selector.select(block::read_open(&*self.rows, stream, counts)?)?;
         let mut unpacked = 0;
         for row in self.summaries_before(stream, counts.pruned, before) {
             let (SummaryKey { last, .. }, summary) = row?;
@@ -120,7 +165,7 @@ impl View {
                 return Ok(FileEventPage { events, next: Some(last.next()) });
             }
             unpacked += 1;
-            events.extend(block::read_sealed(&*self.rows, stream, last)?.events.into_iter().filter(is_wanted));
+            events.extend(selector.select(block::read_sealed(&*self.rows, stream, last)?.events)?);
         }
         Ok(FileEventPage { events, next: None })
     }

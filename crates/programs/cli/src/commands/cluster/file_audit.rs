@@ -160,7 +160,10 @@ fn cells(event: &v1::FileEvent) -> Vec<String> {
     let times = if event.count > 1 { format!(" ({} times)", event.count) } else { String::new() };
     let shown = |path: &[u8]| printable(path) + if event.directory && !path.ends_with(b"/") { "/" } else { "" };
     let arrow = (!event.new_path.is_empty()).then(|| format!(" -> {}", shown(&event.new_path)));
-    let path = shown(&event.path) + &arrow.unwrap_or_default();
+    let others = Vec::from_iter(event.other_paths.iter().map(|path| shown(path))).join(", ");
+    let more = if event.has_more_paths { ", and more" } else { "" };
+    let also = (!others.is_empty()).then(|| format!(" (also {others}{more})"));
+    let path = shown(&event.path) + &arrow.or(also).unwrap_or_default();
     vec![time, user, address, protocol, format!("{}{times}", event.action), path]
 }
 
@@ -171,6 +174,8 @@ fn value(event: &v1::FileEvent) -> Value {
         "action": event.action,
         "path": text::name(&event.path),
         "new_path": (!event.new_path.is_empty()).then(|| text::name(&event.new_path)),
+        "other_paths": Vec::from_iter(event.other_paths.iter().map(|path| text::name(path))),
+        "has_more_paths": event.has_more_paths,
         "lin": event.lin,
         "directory": event.directory,
         "count": event.count,

@@ -100,6 +100,9 @@ pub struct SummaryRow {
     pub actors: Vec<Actor>,
     /// A Bloom filter of path prefixes, combined with actors and actions.
     pub filter: Bytes,
+    /// Whether an event lacks some names of its file, and so may concern any path.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub has_more_links: bool,
 }
 
 /// A sealed block, or a part of the open one. It uses no compression library, because its bytes enter the state digest.
@@ -129,6 +132,10 @@ pub struct PackedEvent {
     pub to: Option<PackedPlace>,
     pub displaced: Option<Lin>,
     pub count: u32,
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub links: Vec<PackedPlace>,
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub has_more_links: bool,
 }
 
 /// A [`types::EventPlace`], relative to the previous path in its block.
