@@ -131,7 +131,7 @@ impl Exports for ExportsService {
     async fn attach(&self, request: Request<v1::AttachRequest>) -> RpcResult<v1::AttachResponse> {
         let context = self.0.context()?;
         let Admission { export, client, subject, .. } = admit(&context.files, &request).await?;
-        let Export { name, root, read_only, root_squash, audit_reads, .. } =
+        let Export { name, root, read_only, root_squash, .. } =
             export.ok_or(InvalidMessage::Missing { field: EXPORT_HEADER })?;
         let pinned = subject.filter(|_| client.is_some_and(|user| user.run_as.is_some()));
         let run_as = check(&context.files, move |view| {
@@ -141,6 +141,7 @@ impl Exports for ExportsService {
         .await?;
         let state = context.files.state.clone();
         let blocked_uids = check(&context.files, move |view| Ok(state.refused_uids(view)?)).await?;
+        let audit_reads = check(&context.files, move |view| Ok(view.audits_reads_in(root)?)).await?;
         Ok(Response::new(v1::AttachResponse {
             root: root.0,
             read_only,

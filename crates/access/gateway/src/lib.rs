@@ -135,8 +135,8 @@ impl Gateway {
         self.access_as(Caller { subject: Some(subject), requester, actor: Some(actor), audits_reads, is_blocked }).await
     }
 
-    /// Starts an administrator's request, which may do anything in the whole file system. The caller has just made a
-    /// linearizable read.
+    /// Starts a request that may do anything in the whole file system: an administrator's, or one that the caller authorizes
+    /// itself. The caller has just made a linearizable read.
     pub async fn admin_access(&self, actor: Actor) -> Result<Access> {
         let requester = Some(Requester::relaying(&actor, None));
         self.access_as(Caller { requester, actor: Some(actor), ..Caller::default() }).await

@@ -9,8 +9,9 @@ use std::sync::Arc;
 use auth::Caller;
 use bytes::Bytes;
 use cluster::ClusterError;
+use namespace::View;
 use types::{
-    Actor, Author, Change, ErrorKind, FileAccess, FileAuditor, Lin, Name, OperationError, Origin, Principal, Protocol,
+    Actor, Author, Change, CloneRange, ErrorKind, FileAccess, FileAuditor, Lin, Name, OperationError, Origin, Principal, Protocol,
     Request,
 };
 use wire::{Relay, RequestId};
@@ -87,12 +88,24 @@ impl Attribution {
 }
 
 impl Admission {
-    /// Records a read of a file in the file audit, if the export audits reads. Relayed reads are left to their server,
-    /// which also sees the reads that it answers from its cache.
-    pub fn audit_read(&self, lin: Lin) {
-        if !self.attribution.is_relayed && self.export.as_ref().is_some_and(|export| export.audit_reads) {
-            self.attribution.observe(false, lin, None);
+    /// Records a read of a file of `view` in the file audit, if the file is in an export that audits reads. Relayed reads are
+    /// left to their server, which also sees the reads that it answers from its cache.
+    ///
+    /// # Errors
+    /// The state cannot be read.
+    pub fn audit_read(&self, view: &View, lin: Lin) -> Result<()> {
+        let Attribution { actor, is_relayed: false, auditor: Some(auditor) } = &self.attribution else { return Ok(()) };
+        let is_audited = self.export.as_ref().is_some_and(|export| export.audit_reads);
+        if let Some(access) = view.audited_read(actor, lin, is_audited)? {
+            auditor.observe(access);
         }
+        Ok(())
+    }
+
+    /// Records the source of a committed clone as read. If its snapshot is gone by now, the live file stands for it.
+    fn audit_clone(&self, head: &View, clone: &CloneRange) -> Result<()> {
+        let saved = clone.snapshot.and_then(|snapshot| head.at(snapshot).ok());
+        self.audit_read(saved.as_ref().unwrap_or(head), clone.from)
     }
 
     /// Returns `result`, the outcome of authorizing a read of `lin`, after recording it in the file audit if it is a
@@ -108,14 +121,17 @@ impl Admission {
     /// Proposes changes to Raft, and records in the file audit those that are denied, and the sources of clones as read.
     /// Both are left out over SMB, because its server reports them itself.
     pub async fn propose_all(&self, context: &FileContext, requests: Vec<Request>) -> Result<Outcomes> {
-        let audited = self.subject.as_ref().filter(|_| self.attribution.actor.origin.protocol != Protocol::Smb);
-        let Some(subject) = audited else { return context.state.propose_all(requests).await };
-        let entries: Vec<_> = requests.iter().map(|request| request.operation.change().and_then(entry_of)).collect();
-        let sources: Vec<_> = requests.iter().map(|request| request.operation.change().and_then(source_of)).collect();
-        let results = context.state.propose_all(requests).await?;
-        for source in results.iter().zip(sources).filter_map(|(result, source)| source.filter(|_| result.is_ok())) {
-            self.audit_read(source);
+        if self.attribution.actor.origin.protocol == Protocol::Smb {
+            return context.state.propose_all(requests).await;
         }
+        let changes = || requests.iter().map(|request| request.operation.change());
+        let entries: Vec<_> = changes().filter(|_| self.subject.is_some()).map(|change| change.and_then(entry_of)).collect();
+        let clones: Vec<_> = changes().enumerate().filter_map(|(index, change)| Some((index, clone_of(change?)?))).collect();
+        let results = context.state.propose_all(requests).await?;
+        for (_, clone) in clones.iter().filter(|(index, _)| matches!(results.get(*index), Some(Ok(_)))) {
+            context.state.peek(|head| self.audit_clone(&head, clone))?;
+        }
+        let Some(subject) = &self.subject else { return Ok(results) };
         for (result, entry) in results.iter().zip(entries) {
             let lin = match result {
                 Err(OperationError::AccessDenied { lin } | OperationError::NotPermitted { lin }) => *lin,
@@ -131,9 +147,8 @@ impl Admission {
     }
 }
 
-/// Returns the file whose data a change copies.
-fn source_of(change: &Change) -> Option<Lin> {
-    if let Change::Clone(clone) = change { Some(clone.from) } else { None }
+fn clone_of(change: &Change) -> Option<CloneRange> {
+    if let Change::Clone(clone) = change { Some(clone.clone()) } else { None }
 }
 
 /// Returns the directory and the name that a change creates, removes or renames, so that a denial can be recorded under its

@@ -216,7 +216,7 @@ impl Namespace for NamespaceService {
         let limit = limit.clamp(1, PAGE_MAX) as usize;
         let read = move |view: View| {
             admission.authorize_read(&view, Lin(lin), Need::Read)?;
-            admission.audit_read(Lin(lin));
+            admission.audit_read(&view, Lin(lin))?;
             Ok((view.list_extents(Lin(lin), offset, limit)?, view.last_modification(Lin(lin))?))
         };
         let (FileExtents { extents, next, changed, size, since }, modified) = self.read_at(snapshot, read).await?;

@@ -13,11 +13,13 @@ use std::io::{self, BufRead as _, BufReader};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use cluster::ClusterError;
+use namespace::{Failure, View};
 use parking_lot::Mutex;
 use runtime::{OnError, Tasks};
 use rustix::fs::{CWD, FileType, Mode, OFlags};
 use serde::{Deserialize, Serialize};
-use types::{Actor, Directory, Export, FileAccess, Lin, Protocol};
+use types::{Actor, Directory, Export, FileAccess, Lin, Name, Protocol, path_components};
 use wire::Relay;
 
 use crate::{names, settings};
@@ -101,11 +103,41 @@ impl Accesses {
         self.denials.is_empty() && self.reads.is_empty() && self.copies.is_empty()
     }
 
-    pub fn into_file_accesses(self, directory: &Directory) -> Vec<FileAccess> {
+    /// Returns what the file audit should record. A share that only contains an export which audits reads reports all of
+    /// its own, so this leaves out the others. Performs blocking I/O.
+    pub fn into_audited(mut self, view: &View, directory: &Directory) -> Result<Vec<FileAccess>, ClusterError> {
+        for read in std::mem::take(&mut self.reads) {
+            if is_audited(view, read.root, read.path.as_bytes())? {
+                self.reads.insert(read);
+            }
+        }
+        Ok(self.into_file_accesses(directory))
+    }
+
+    fn into_file_accesses(self, directory: &Directory) -> Vec<FileAccess> {
         let denials = self.denials.into_iter().map(|access| access.into_file_access(true, directory));
         let reads = self.reads.into_iter().map(|access| access.into_file_access(false, directory));
         denials.chain(reads).chain(self.copies).collect()
     }
+}
+
+/// Returns whether the reads of a path below `root` are audited. A file that is gone counts as the nearest directory above it,
+/// and one in a snapshot as the live file with its path.
+fn is_audited(view: &View, root: Lin, path: &[u8]) -> Result<bool, Failure> {
+    let mut lin = root;
+    let mut names = path_components(path);
+    while let Some(name) = names.next() {
+        if name == vfs::SNAPSHOT_DIRECTORY {
+            names.next();
+            continue;
+        }
+        match Name::new(name.to_vec()).map(|name| view.lookup(lin, &name)) {
+            Ok(Ok(entry)) => lin = entry.lin,
+            Ok(Err(Failure::Rejected(_))) | Err(_) => break,
+            Ok(Err(error)) => return Err(error),
+        }
+    }
+    Ok(view.audits_reads_of(lin)? || view.audits_reads_of(root)?)
 }
 
 /// A line of `full_audit`: `ADDRESS|USER|OPERATION|RESULT|ARGUMENTS`. The last argument is the path.

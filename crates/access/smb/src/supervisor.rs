@@ -112,7 +112,10 @@ impl Situation {
     fn read(view: &View, node: NodeId) -> Result<Option<Self>> {
         let published = Host::read(view, node)?;
         let floating: Vec<FloatingAddress> = view.records()?.into_iter().map(|stored| stored.value).collect();
-        let shares = status::shares(view)?;
+        let mut shares = status::shares(view)?;
+        for share in &mut shares {
+            share.audit_reads |= view.audits_reads_in(share.root)?;
+        }
         let addresses: BTreeSet<_> = shares.iter().filter_map(|share| share.smb_address).collect();
         if floating.is_empty() && addresses.is_empty() && published.as_ref().is_none_or(|host| host.servers.is_empty())
         {
@@ -375,9 +378,8 @@ impl Context {
             return Ok(());
         }
         let state = self.smb.state.clone();
-        let directory = self.smb.state.read_local(move |view| state.directory(&view)).await;
-        let directory = directory.map_err(cannot("read the accounts"))?;
-        for access in accesses.into_file_accesses(&directory) {
+        let select = move |view: View| accesses.into_audited(&view, &*state.directory(&view)?);
+        for access in self.smb.state.read_local(select).await.map_err(cannot("read the accounts and exports"))? {
             self.file_auditor.observe(access);
         }
         Ok(())

@@ -22,6 +22,8 @@ named_enum! {
         Smb = "smb",
         /// A job that undoes the changes of one user.
         Undo = "undo",
+        /// A visitor of a share link.
+        Link = "link",
     }
 }
 
@@ -128,6 +130,7 @@ impl Actor {
             (Some(user), Some(caller)) => format!("{user} of {caller}"),
             (Some(only), None) | (None, Some(only)) => only,
             (None, None) if protocol == Protocol::Internal => "the cluster".to_owned(),
+            (None, None) if protocol == Protocol::Link => "a visitor".to_owned(),
             (None, None) => "an unknown user".to_owned(),
         };
         let host = address.map(|address| format!(" at {address}")).unwrap_or_default();

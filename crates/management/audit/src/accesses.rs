@@ -96,7 +96,7 @@ impl Pending {
         if let Some(tally) = self.tallies.get_mut(&access) {
             // Repeated reads are not counted, because reading one file takes many requests. Accesses to the root are,
             // because it stands for those over the limits.
-            let is_counted = access.is_denied || access.lin == Lin::ROOT;
+            let is_counted = access.is_denied || (access.lin == Lin::ROOT && access.below.is_empty());
             tally.count = tally.count.saturating_add(u32::from(is_counted));
             return;
         }

@@ -78,17 +78,22 @@ impl Config {
         self.trusted_proxies.iter().any(|proxy| proxy.contains(address))
     }
 
-    /// Returns the region of the longest prefix that matches the visitor's address.
+    /// Returns the visitor's address, or `None` if a proxy has given a malformed one.
     ///
     /// `forwarded` lists the addresses in `X-Forwarded-For`, last first. Each is believed only if a trusted proxy added it.
-    pub(crate) fn region<'a>(&self, peer: IpAddr, mut forwarded: impl Iterator<Item = &'a str>) -> &str {
+    pub(crate) fn visitor<'a>(&self, peer: IpAddr, mut forwarded: impl Iterator<Item = &'a str>) -> Option<IpAddr> {
         let mut visitor = peer;
         while self.is_proxy(visitor)
             && let Some(address) = forwarded.next()
         {
-            let Ok(address) = address.trim().parse() else { return UNKNOWN_REGION };
-            visitor = address;
+            visitor = address.trim().parse().ok()?;
         }
+        Some(visitor)
+    }
+
+    /// Returns the region of the longest prefix that matches a visitor's address.
+    pub(crate) fn region(&self, visitor: Option<IpAddr>) -> &str {
+        let Some(visitor) = visitor else { return UNKNOWN_REGION };
         let networks = self.regions.iter().flat_map(|(name, networks)| networks.iter().map(move |one| (name, one)));
         let matches = networks.filter(|(_, network)| network.contains(visitor));
         matches.max_by_key(|(_, network)| network.prefix_length()).map_or(UNKNOWN_REGION, |(name, _)| name.as_str())

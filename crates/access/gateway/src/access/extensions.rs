@@ -157,10 +157,7 @@ impl Access {
             }
             Ok(())
         };
-        let result = self.as_caller(clone).await;
-        if result.is_ok() && self.caller.audits_reads {
-            self.audit(from.0, false);
-        }
+        let result = self.as_caller(clone).await.and_then(|()| self.audit_read(from.0));
         self.vfs().release(&source).await;
         self.vfs().release(&target).await;
         result

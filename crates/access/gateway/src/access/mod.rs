@@ -60,13 +60,22 @@ impl Access {
 
     /// Records in the file audit that the caller was refused an inode.
     pub fn audit_denial(&self, node: Node) {
-        self.audit(node, true);
+        if let Some(actor) = self.caller.actor.clone() {
+            self.auditor.observe(FileAccess { actor, is_denied: true, lin: node.lin, below: Bytes::new() });
+        }
     }
 
-    fn audit(&self, node: Node, is_denied: bool) {
-        if let Some(actor) = self.caller.actor.clone() {
-            self.auditor.observe(FileAccess { actor, is_denied, lin: node.lin, below: Bytes::new() });
+    /// Records in the file audit that the caller has read a file, if that is in an export which audits reads.
+    fn audit_read(&self, node: Node) -> Result<()> {
+        let Some(actor) = &self.caller.actor else { return Ok(()) };
+        let find = |head: namespace::View| {
+            let saved = if let View::Snapshot(id) = node.view { head.at(id).ok() } else { None };
+            saved.unwrap_or(head).audited_read(actor, node.lin, self.caller.audits_reads)
+        };
+        if let Some(access) = self.state.peek(find).map_err(crate::errno)? {
+            self.auditor.observe(access);
         }
+        Ok(())
     }
 
     /// Returns the underlying file system, which checks nothing. Use it only on inodes that have been authorized.
@@ -181,9 +190,7 @@ impl Access {
             self.load_content(&stat).await?;
         }
         let data = if length == 0 { Vec::new() } else { self.files.read(&stat, offset, length).await? };
-        if self.caller.audits_reads {
-            self.audit(node, false);
-        }
+        self.audit_read(node)?;
         Ok((stat, data))
     }
 

@@ -127,7 +127,7 @@ fn inode(
     let need = if has_data { Need::Read } else { Need::Attributes };
     admission.audit_refusal(lin, admission.authorize(view, lin, need))?;
     if has_data {
-        admission.audit_read(lin);
+        admission.audit_read(view, lin)?;
     }
     let attributes = if file.attributes.size > SPARSE_SIZE_MIN { view.stat(lin)? } else { file.attributes };
     let mut inode = v1::Inode { attributes: Some(attributes.into()), ..Default::default() };

@@ -90,7 +90,8 @@ impl Transfer {
         let length = (chunk.end - chunk.start) as u32;
         let permit = Arc::clone(&self.server.reads).acquire_owned().await.map_err(|_| Abort::Stopping)?;
         let (sender, receiver) = oneshot::channel();
-        let read = async move { gateway.unrestricted_access().await?.read(node, offset, length).await };
+        let actor = self.visit.actor();
+        let read = async move { gateway.admin_access(actor).await?.read(node, offset, length).await };
         self.server.context.gateway.tasks().spawn("share", OnError::Log, async move {
             // The visitor may have gone.
             let _ = sender.send(Box::pin(read).await);

@@ -160,9 +160,11 @@ async fn handle(
     uri: Uri,
     headers: HeaderMap,
 ) -> Response {
-    let region = server.config.region(peer.ip(), forwarded(&headers)).to_owned();
+    let visitor = server.config.visitor(peer.ip(), forwarded(&headers));
+    let region = server.config.region(visitor).to_owned();
     let response = match Visit::parse(&uri, region) {
         Some(visit) => {
+            let visit = Visit { address: Some(visitor.unwrap_or(peer.ip()).to_canonical()), ..visit };
             let response = Arc::clone(&server).respond(Arc::new(visit), &method, &headers).await;
             if response.status() == StatusCode::NOT_FOUND {
                 let reason = "the link is unknown or has ended, or lacks the path";

@@ -1,8 +1,10 @@
 //! What a URL asks for, and what it leads to.
 
+use std::net::IpAddr;
+
 use axum::http::Uri;
 use namespace::{Accessor, Failure, File, View};
-use types::{Attributes, Directory, FileKind, Name, OperationError, RelativePath, Timestamp};
+use types::{Actor, Attributes, Directory, FileKind, Name, OperationError, Origin, Protocol, RelativePath, Timestamp};
 
 use crate::link::{Link, unless_rejected};
 use crate::reader::{Listing, Reader};
@@ -16,6 +18,8 @@ pub struct Visit {
     /// The name after which a listing begins.
     pub after: Option<Name>,
     pub region: String,
+    /// The visitor's address, in the form of [`IpAddr::to_canonical`].
+    pub address: Option<IpAddr>,
 }
 
 /// An active link and the requested part of it.
@@ -40,7 +44,13 @@ impl Visit {
         let (token, path) = Token::split(uri.path())?;
         let path = RelativePath::parse(&web::name::decode(path)).ok()?.names();
         let after = uri.query().and_then(|query| web::name::query(query, "after"));
-        Some(Self { token, path, after: after.map(Name::new).transpose().ok()?, region })
+        Some(Self { token, path, after: after.map(Name::new).transpose().ok()?, region, address: None })
+    }
+
+    /// Returns the visitor as the file audit records them.
+    pub const fn actor(&self) -> Actor {
+        let origin = Origin { protocol: Protocol::Link, uid: None, address: self.address, is_verified: false };
+        Actor { principal: None, origin }
     }
 
     /// Returns `None` if there is nothing that the visitor may see.

@@ -4,6 +4,7 @@ mod access;
 mod audit;
 mod blocks;
 mod changed_ranges;
+mod audited_reads;
 mod changes;
 mod digests;
 mod erasure;
