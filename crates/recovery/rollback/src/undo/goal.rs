@@ -81,8 +81,11 @@ pub struct Goal {
     /// The revision at which the user last changed one of the file's names. If two files want the same name, the one
     /// with the later revision gets it.
     pub renamed: Revision,
-    /// Set if the file's own history takes it back to another directory.
-    pub relocation: Option<Relocation>,
+    /// The wanted names in directories where the file has none now, each with the revision at which it left that directory.
+    /// Such a name could expose what others have written since.
+    pub returns: BTreeMap<Slot, Revision>,
+    /// The name under which a removed file is recreated if it may have none of those.
+    last_name: Option<Slot>,
     /// Why the file cannot be restored in full, for the report.
     pub reason: Option<Reason>,
     /// A former path of the file, which the report shows if the file ends up without a name.
@@ -108,7 +111,8 @@ impl Goal {
             is_contested: false,
             is_unreadable: false,
             renamed: Revision::default(),
-            relocation: None,
+            returns: BTreeMap::new(),
+            last_name: None,
             reason: None,
             path: Bytes::new(),
         }
@@ -143,20 +147,33 @@ impl Goal {
             goal.reason = Some(Reason::Changed);
         }
         goal.reason = history.is_incomplete.then_some(Reason::Incomplete).or(goal.reason);
-        let is_reversed = |moved: &Relocation| {
-            goal.wanted.iter().any(|slot| slot.parent != moved.to.parent && !goal.live_names.contains_key(slot))
-        };
-        goal.relocation = history.relocation.clone().filter(is_reversed);
+        goal.find_returns(&history.relocation);
         Ok(goal)
     }
 
-    /// Leaves the file where the user has moved it, if that was before the revision `added`. Returns whether it was.
+    fn find_returns(&mut self, Relocation { departures, to }: &Relocation) {
+        // Nobody can have written to a file after it was removed from its only directory.
+        if self.live_names.is_empty() && departures.len() < 2 {
+            return;
+        }
+        let present = BTreeSet::from_iter(self.live_names.keys().map(|slot| slot.parent));
+        let elsewhere = self.wanted.iter().filter(|slot| !present.contains(&slot.parent));
+        self.returns = elsewhere.filter_map(|slot| Some((slot.clone(), *departures.get(&slot.parent)?))).collect();
+        self.last_name.clone_from(to);
+    }
+
+    /// Keeps the file out of the directories that it had left before the revision `added`, and so in those where it is now.
+    /// Returns whether there are any. Its names in the other directories are still restored.
     pub fn stay_if_moved_before(&mut self, added: Revision) -> bool {
-        let Some(moved) = self.relocation.as_ref().filter(|moved| moved.since < added) else { return false };
-        self.wanted = match self.live_names.is_empty() {
-            true => BTreeSet::from([moved.to.clone()]),
-            false => self.live_names.keys().cloned().collect(),
-        };
+        if self.returns.values().all(|left| *left >= added) {
+            return false;
+        }
+        self.wanted.retain(|slot| self.returns.get(slot).is_none_or(|left| *left >= added));
+        let restored = BTreeSet::from_iter(self.wanted.iter().map(|slot| slot.parent));
+        self.wanted.extend(self.live_names.keys().filter(|slot| !restored.contains(&slot.parent)).cloned());
+        if self.wanted.is_empty() {
+            self.wanted.extend(self.last_name.clone());
+        }
         self.reason = Some(Reason::NotMoved);
         true
     }

@@ -54,13 +54,13 @@ impl AspectHistory {
     }
 }
 
-/// The user's moves of a file into other directories.
-#[derive(Clone)]
+/// The user's changes to the directories in which a file has names.
+#[derive(Default)]
 pub struct Relocation {
-    /// The revision of the first.
-    pub since: Revision,
-    /// The name after the last.
-    pub to: Slot,
+    /// For each directory, the revision at which the user last took one of the file's names out of it.
+    pub departures: BTreeMap<Lin, Revision>,
+    /// The last name that the user has given the file in another directory.
+    pub to: Option<Slot>,
 }
 
 /// What the user and others have done to one file since the snapshot.
@@ -81,8 +81,8 @@ pub struct History {
     pub removed: BTreeSet<Slot>,
     /// The revision at which the user last created, linked, renamed or removed the file.
     pub renamed: Revision,
-    /// Set if the user has moved or linked the file into another directory, since anyone else last changed its names.
-    pub relocation: Option<Relocation>,
+    /// Covers the time since anyone else last changed the file's names.
+    pub relocation: Relocation,
     /// Whether some of the user's changes to the file's names stay, because someone else has since renamed, linked or
     /// removed the file, or has changed a file that the user created.
     pub is_superseded: bool,
@@ -114,9 +114,9 @@ impl History {
             }
         }
         let from = effect.lost.as_ref().map(|slot| slot.parent);
-        if let Some(to) = effect.gained.clone().filter(|to| action != FileAction::Create && Some(to.parent) != from) {
-            let since = self.relocation.as_ref().map_or(event.revision, |earlier| earlier.since);
-            self.relocation = Some(Relocation { since, to });
+        if from != effect.gained.as_ref().map(|slot| slot.parent) {
+            self.relocation.departures.extend(from.map(|directory| (directory, event.revision)));
+            self.relocation.to = effect.gained.clone().or(self.relocation.to.take());
         }
         if let Some(slot) = effect.lost.filter(|slot| !self.added.remove(slot)) {
             self.removed.insert(slot);
@@ -151,7 +151,7 @@ impl History {
         self.is_superseded |= self.has_changed_names();
         self.added.clear();
         self.removed.clear();
-        self.relocation = None;
+        self.relocation = Relocation::default();
     }
 
     /// Records that an earlier undo has renamed the file to `gained`. If that only moved it out of the way, or

@@ -63,8 +63,7 @@ impl Layout {
     /// Cancels each move back that would take along what others have added or written since the user's move. They chose
     /// that place for their data, and other people may be able to read the former one.
     fn keep_additions_in_place(&mut self, selection: &Selection) -> Result<()> {
-        let moves = self.goals.values().filter_map(|goal| goal.relocation.as_ref());
-        let Some(first) = moves.map(|moved| moved.since).min() else { return Ok(()) };
+        let Some(&first) = self.goals.values().flat_map(|goal| goal.returns.values()).min() else { return Ok(()) };
         // Only a file's last addition matters, and it may have very many.
         let mut added = BTreeMap::new();
         for_each_change(&self.files.live.clone(), first, |event| {

@@ -399,7 +399,10 @@ impl Builder {
             self.charge(content, slot)?;
             return Ok(Action::Create { content, metadata: changes.metadata.clone(), to });
         }
-        let Some(index) = changes.departures.iter().position(|entry| Some(entry.lin) == changes.current) else {
+        // A rename within a directory also succeeds while others write to the file.
+        let is_own = |entry: &Entry| Some(entry.lin) == changes.current;
+        let beside = changes.departures.iter().position(|entry| is_own(entry) && entry.slot.parent == slot.parent);
+        let Some(index) = beside.or_else(|| changes.departures.iter().position(is_own)) else {
             return Ok(Action::Link { lin: changes.current.unwrap_or(changes.file), to });
         };
         let from = changes.departures.swap_remove(index);
