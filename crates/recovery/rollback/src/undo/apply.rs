@@ -116,7 +116,27 @@ impl<'a> Applier<'a> {
         Ok(this)
     }
 
+    /// Abandons the files that a batch would link into a directory although a client has written to them since the plan
+    /// was made.
+    async fn withhold_links(&mut self, batch: &[Step]) -> Result<()> {
+        if !batch.iter().any(|step| matches!(step.action, Action::Link { .. })) {
+            return Ok(());
+        }
+        self.next_requests(Vec::new()).await?;
+        for step in batch {
+            if let Action::Link { lin, .. } = step.action
+                && !self.created.contains_key(&lin)
+                && !self.guard.may_link(lin)
+                && self.abandoned.insert(step.file)
+            {
+                self.left.add(&step.path, Reason::NotMoved);
+            }
+        }
+        Ok(())
+    }
+
     async fn run_batch(&mut self, batch: &[Step]) -> Result<()> {
+        Box::pin(self.withhold_links(batch)).await?;
         let steps: Vec<Step> = batch.iter().filter(|step| !self.abandoned.contains(&step.file)).cloned().collect();
         let has_failed = Box::pin(self.stage(&steps)).await?;
         let mut tasks = Tasks::default();

@@ -73,6 +73,11 @@ impl Guard {
         })
     }
 
+    /// Returns whether the inode `lin` of the plan may get a further name, because no client has written to it since.
+    pub fn may_link(&self, lin: Lin) -> bool {
+        self.movable.contains(&lin)
+    }
+
     /// Returns what remains to be done for an edit. `head` must be the view that was last passed to [`Self::catch_up`].
     pub fn next(&self, head: &View, edit: &Edit) -> Result<Next> {
         match edit {

@@ -187,6 +187,11 @@ impl Fixture {
                 Edit::Move { from, to }
             }
             Action::Link { lin, to } => {
+                let head = self.view();
+                self.guard.catch_up(&head).unwrap();
+                if !self.created.contains_key(&lin) && !self.guard.may_link(lin) {
+                    return false;
+                }
                 let to = self.target(&to);
                 let slot = to.slot.beside(format!("{TEMPORARY_PREFIX}link"));
                 let lin = self.resolve(lin);
@@ -369,6 +374,15 @@ fn name_returns_within_its_directory_while_others_write() {
     let first = plan.phases.into_values().flatten().next().unwrap();
     assert!(fixture.step(&first), "{first:?}");
     assert_eq!(fixture.tree(), ORIGINAL.replace("=C", "=Y* p/l=Y*"));
+}
+
+#[test]
+fn removed_link_does_not_return_with_what_others_write_during_the_undo() {
+    let mut fixture = Fixture::new();
+    fixture.run("ann ln out/l p/a; bob rm p/a");
+    let plan = fixture.plan("monday");
+    fixture.run("ann write out/l Y");
+    assert_eq!(Vec::from_iter(plan.phases.values().flatten().map(|step| fixture.step(step))), [false]);
 }
 
 #[test]
