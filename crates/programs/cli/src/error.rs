@@ -84,6 +84,9 @@ pub enum CliError {
     /// A usage error that clap cannot detect.
     #[error("{message}")]
     Usage { message: String },
+    /// Like `Usage`, with remedies.
+    #[error("{0}")]
+    Advised(Problem),
     /// A named resource does not exist.
     #[error("{what} {name:?} not found")]
     NotFound { what: &'static str, name: String },
@@ -222,7 +225,7 @@ impl CliError {
                 Problem::opaque(self.to_string()).with_remedies(source.explain().remedies)
             }
             Self::OverQuota { .. } => Problem::opaque(self.to_string()).remedy(Remedy::list_quotas()),
-            Self::IncompleteRecovery { advice, .. } => advice.clone(),
+            Self::Advised(advice) | Self::IncompleteRecovery { advice, .. } => advice.clone(),
             Self::TooFewCopies { made, required, reason } => {
                 reason.clone().context(text!("the backup has only {} of {} copies", *made, *required))
             }
@@ -275,7 +278,7 @@ impl CliError {
             Self::DamageFound { .. } => (Exit::DamageFound, ErrorCode::DamageFound),
             Self::Configuration { .. } => (Exit::Usage, ErrorCode::Configuration),
             Self::NoCluster { .. } => (Exit::Usage, ErrorCode::NoContext),
-            Self::Usage { .. } => (Exit::Usage, ErrorCode::Usage),
+            Self::Usage { .. } | Self::Advised(_) => (Exit::Usage, ErrorCode::Usage),
             Self::NotFound { .. } | Self::NoMatch { .. } => (Exit::NotFound, ErrorCode::NoRecord),
             Self::Exists { .. } => (Exit::Conflict, ErrorCode::RecordExists),
             Self::SiteInUse { .. } => (Exit::Conflict, ErrorCode::SiteInUse),

@@ -74,6 +74,10 @@ pub enum MaintenanceStep {
         epoch: Epoch,
         /// Its newest commit.
         head: Option<CommitReference>,
+        /// The site with its present URL, settings and [`kit_outdated`](crate::SiteState::kit_outdated), if they differ from
+        /// the saved ones.
+        #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+        place: Option<Box<crate::Site>>,
     },
     /// Continues a repository that this cluster has taken back from another
     /// (docs/protocols/protection-repository.md#repository-owner), unless the site has reached the generation. Ends the

@@ -36,6 +36,11 @@ pub struct Site {
 }
 
 impl Site {
+    /// Returns whether this URL and these settings name the store and the prefix of the site, by whichever route.
+    pub fn is_at(&self, url: &str, settings: &SiteSettings) -> bool {
+        self.url == url && self.settings.endpoint == settings.endpoint && self.settings.account == settings.account
+    }
+
     /// Returns whether the site comes from a recovery rehearsal, which must never write to it
     /// (docs/protocols/protection-repository.md#repository-owner).
     pub fn is_read_only(&self) -> bool {
@@ -91,7 +96,8 @@ pub struct SiteState {
     /// The revision that last changed the URL, endpoint, account or proxy, and so perhaps the store. Not sent to clients.
     #[serde(default)]
     pub rerouted: crate::Revision,
-    /// The generation that began with the last move of the site. Earlier ones wrote to another place. Not sent to clients.
+    /// The generation that began with the last move of the site. Earlier ones wrote to another place. For a site that a
+    /// recovery has added, it is the last generation that is known to have written to its address. Not sent to clients.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub arrival: Generation,
     /// Whether the address has changed since the recovery kit was last exported.

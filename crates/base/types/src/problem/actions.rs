@@ -477,6 +477,15 @@ actions! {
     AdoptOwnSite = adopt_own_site(site: Site),
         "Adopt the site {site} with its recovery kit, to resume the backups there.",
         Means::Command("holdfast site adopt {site} --kit FILE");
+    AdoptMovedSite = adopt_moved_site(site: Site, url: Address),
+        "If you have moved the site {site} to {url}, adopt it there.",
+        Means::Command("holdfast site adopt {site} --kit FILE --url {url}");
+    AdoptWithNewestKit = adopt_with_newest_kit(site: Site),
+        "Adopt the site {site} with the recovery kit that was exported after its last move.",
+        Means::Command("holdfast site adopt {site} --kit FILE");
+    TrustSavedAddress = trust_saved_address(site: Site, url: Address),
+        "If the site {site} is at {url}, with the settings that the former cluster has saved, adopt it there.",
+        Means::Command("holdfast site adopt {site} --kit FILE --trust-address");
     OverruleStandby = overrule_standby(),
         "If the other cluster is a promoted standby, but this one is the one to keep, make this one writable again \
          before you take the site back.",

@@ -19,7 +19,8 @@ use types::{
 };
 use wire::Failure;
 
-use super::admin::{Result, site_failure};
+use super::admin::{Result, check_limit, site_failure};
+use super::revert::ProbedStore;
 use super::{DivergentBackups, SiteAdmin, SiteHistory, promotion, revert};
 use crate::{Maintainer, MaintenanceError, Sites};
 
@@ -175,7 +176,8 @@ impl SiteAdmin {
     }
 
     /// Adopts the repository of a site that a recovery has registered, that another cluster has adopted since, or that is
-    /// newer than this cluster. The caller has recorded that in the audit log.
+    /// newer than this cluster. The caller has recorded that in the audit log. For a site that awaits adoption, `record` may
+    /// have another URL and other settings than the saved ones.
     pub async fn adopt(&self, record: Site, keys: &WriterKeys, credentials: Credentials) -> Result<Site> {
         if record.awaits_adoption() {
             let step = Box::pin(self.take_first(&record, keys, credentials)).await?;
@@ -222,15 +224,45 @@ impl SiteAdmin {
 
     /// Fences the old owner, distributes the site's secrets, and returns the step that records both.
     async fn take_first(&self, record: &Site, keys: &WriterKeys, credentials: Credentials) -> Result<MaintenanceStep> {
+        let saved = self.record(record.id).await?;
         let writable = Site { generation: Generation(1), ..record.clone() };
         let site = self.open_unless_occupied(&writable, credentials.clone()).await?;
-        Box::pin(self.check_not_empty(record, &site)).await?;
         let repository = Repository::with_keys(&site, record.repository, keys);
-        let (generation, epoch, head) =
-            take_over(repository.clone(), self.context().cluster, Generation(0)).await.map_err(failed)?;
+        if saved.is_at(&record.url, &record.settings) {
+            Box::pin(self.check_not_empty(record, &site)).await?;
+        } else {
+            Box::pin(self.admit_copy(record, &repository)).await?;
+        }
+        // No generation before the arrival may write to the site, even if that has lost its owner objects.
+        let above = Generation(record.state.arrival.0.saturating_sub(1));
+        let taken = take_over(repository.clone(), self.context().cluster, above).await;
+        let (generation, epoch, head) = taken.map_err(|error| not_adopted(record, error))?;
         self.maintainer.hold_unseen(record, &repository.list().await.map_err(failed)?).await?;
         let credentials = self.distribute(record, keys, &credentials).await?;
-        Ok(MaintenanceStep::Adopt { generation, credentials, epoch, head })
+        let place = (*record != saved).then(|| Box::new(record.clone()));
+        Ok(MaintenanceStep::Adopt { generation, credentials, epoch, head, place })
+    }
+
+    /// Fails unless a place other than the saved one has the repository, in a state that is not older than the saved site. The
+    /// recovery kit may be from before a move, and the place that a site has left need not have a pointer.
+    async fn admit_copy(&self, record: &Site, repository: &Repository<Opened>) -> Result<()> {
+        check_limit(&record.settings)?;
+        let refuse = |what: &'static str| {
+            let problem = text!("{} {}", Span::address(&record.url), what);
+            Err(site_failure(ErrorKind::Conflict, problem.remedy(Remedy::adopt_with_newest_kit(&record.name))))
+        };
+        match Bootstrap::new(record.repository).confirm(repository.site()).await {
+            Err(RepoError::Missing { .. }) => return refuse("holds no repository"),
+            confirmed => confirmed.map_err(failed)?,
+        }
+        repository.check_not_moved().await.map_err(|error| not_adopted(record, error))?;
+        let listed = repository.clone().list().await.map_err(failed)?;
+        if listed.head().map_or(Generation(1), |head| head.writer.generation) < record.state.arrival {
+            return refuse("has a copy that is older than the site's last move or adoption");
+        }
+        let probed = repository.site().probe(&self.context().seed.uuid().to_string()).await;
+        let probed = probed.map_err(|error| failed(error.into()))?;
+        Ok(ProbedStore::note(self.context(), record, probed.conditional_create).await?)
     }
 
     /// Fails if a site has lost its repository. Only warns if there is another site, because a rebuild needs the adoption.
@@ -275,8 +307,8 @@ impl SiteAdmin {
     /// Takes a generation above the site's current one, and returns the step that records it.
     async fn readopt(&self, record: &Site, site: &site::Site, keys: &WriterKeys) -> Result<MaintenanceStep> {
         let repository = Repository::with_keys(site, record.repository, keys);
-        let (generation, epoch, head) =
-            take_over(repository.clone(), self.context().cluster, record.generation).await.map_err(failed)?;
+        let taken = take_over(repository.clone(), self.context().cluster, record.generation).await;
+        let (generation, epoch, head) = taken.map_err(|error| not_adopted(record, error))?;
         let repository = repository.list().await.map_err(failed)?;
         let policies = self.context().state.read(|view| view.policies()).await?;
         let manifest = repository.manifest();
@@ -310,6 +342,15 @@ async fn take_over(
     let epoch = of_runs.chain(of_backups).chain(repository.head().map(|head| head.writer.epoch)).max();
     let head = repository.head().map(|head| CommitReference { number: head.number, name: head.name().to_string() });
     Ok((generation, epoch.unwrap_or_default(), head))
+}
+
+/// Converts the error of an adoption. The usual remedies for a move are options of a restore, which an adoption lacks.
+fn not_adopted(record: &Site, error: RepoError) -> Failure {
+    let RepoError::Moved { to, .. } = &error else { return failed(error) };
+    let first =
+        if record.awaits_adoption() { Remedy::adopt_moved_site(&record.name, to) } else { Remedy::check_other_cluster() };
+    let remedies = vec![first, Remedy::add_other_site(), Remedy::move_policies()];
+    site_failure(error.kind(), Problem { remedies, ..error.explain() })
 }
 
 #[allow(clippy::needless_pass_by_value, reason = "for `map_err`")]

@@ -281,7 +281,8 @@ impl Configurer<'_> {
     /// Adds a saved site to await adoption with its own kit, unless the cluster has it. Returns its ID here.
     async fn attach_unadopted(&mut self, old: &Site) -> Result<Option<SiteId>> {
         if self.context.site_of(old.repository).await?.is_none() {
-            let counters = SiteState { epoch: old.state.epoch, fence: old.state.fence, ..SiteState::default() };
+            let SiteState { epoch, fence, arrival, .. } = old.state;
+            let counters = SiteState { epoch, fence, arrival: arrival.max(old.generation), ..SiteState::default() };
             let site = Site { generation: Generation::READ_ONLY, credentials: None, state: counters, ..old.clone() };
             let attach = import(self.job, ImportStep::AttachSite(Box::new(site)));
             self.add(format!("site {:?}", old.name), attach).await?;

@@ -34,12 +34,17 @@ pub fn perform(tx: &mut Transaction<'_>, id: SiteId, step: &MaintenanceStep) -> 
         (site.generation, site.state.epoch) = (*generation, site.state.epoch.max(*epoch));
         (site.state.head, site.state.pending, site.state.maintenance) = (head.clone(), None, None);
     }
-    if let MaintenanceStep::Adopt { generation, credentials, epoch, head } = step
+    if let MaintenanceStep::Adopt { generation, credentials, epoch, head, place } = step
         && site.awaits_adoption()
     {
         (site.generation, site.credentials) = (*generation, *credentials);
         (site.state.epoch, site.state.head) = (site.state.epoch.max(*epoch), head.clone());
         site.state.kit_exported = true;
+        if let Some(place) = place {
+            (site.url, site.settings) = (place.url.clone(), place.settings.clone());
+            (site.state.modified, site.state.rerouted) = (tx.revision(), tx.revision());
+            site.state.kit_outdated = place.state.kit_outdated;
+        }
     }
     if let MaintenanceStep::Move { fence, to, older_head } = step
         && site.state.maintenance.as_ref().is_some_and(|lock| lock.fence == *fence)

@@ -19,7 +19,7 @@ use wire::{AlertCode, v1};
 
 pub use self::moves::print_moved;
 pub use self::options::{AccessOptions, SiteOptions, SiteSpec};
-pub use self::rebuild::{adopt, print_rebuilt, site_of_kit};
+pub use self::rebuild::{Address, adopt, print_rebuilt, site_of_kit};
 pub use self::usage::read_prices;
 use crate::commands::cluster::status::repositories;
 use crate::commands::examples;

@@ -4,12 +4,13 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use clap::Args;
-use client::Client;
+use client::{Client, ClientError};
 use repo::names::KEYS_PREFIX;
 use repo::{KeyObject, PassphraseCost, ReaderKeys, RecoveryKit};
 use runtime::{Seed, blocking};
 use serde_json::json;
 use site::settings::from_kit_url;
+use types::problem::{Problem, Remedy, Span, Text};
 use types::{Site, SiteSettings};
 use wire::v1;
 
@@ -57,6 +58,9 @@ pub struct Adopt {
     /// Use the site's saved address even if the kit has another
     #[arg(long)]
     trust_address: bool,
+    /// Use this address, if the site has moved since both the kit and the last backup
+    #[arg(long, value_name = "URL", conflicts_with = "trust_address")]
+    url: Option<String>,
     #[command(flatten)]
     confirmation: Confirmation,
 }
@@ -151,7 +155,7 @@ pub fn print_rebuilt(job: &v1::Job, report: &v1::RebuildReport, output: &mut Out
 
 impl Adopt {
     pub async fn run(self, invocation: &mut Invocation) -> Result<()> {
-        let Self { name, kit, credentials_file, profile, instance_role, trust_address, confirmation } = self;
+        let Self { name, kit, credentials_file, profile, instance_role, trust_address, url, confirmation } = self;
         let client = invocation.connect().await?;
         let site = client.get_site(&name).await?;
         let found = read_kit(&kit)?.repository;
@@ -162,7 +166,8 @@ impl Adopt {
             .require(format!("Any other cluster that backs up to site {name} is fenced, and becomes read-only."))
             .await?;
         let options = SiteOptions { credentials_file, profile, instance_role, ..SiteOptions::default() };
-        adopt(&client, &kit, options, trust_address).await?;
+        let address = url.map_or(if trust_address { Address::Saved } else { Address::OfKit }, Address::Given);
+        Box::pin(adopt(&client, &kit, options, address)).await?;
         grant_for_tiered_data(site.id, &kit, &client, invocation.output.format()).await;
         let before = site;
         let site = client.get_site(&name).await?;
@@ -171,57 +176,88 @@ impl Adopt {
                           files are held until `holdfast backup release`: see `holdfast backup list`";
             invocation.output.warn(advice);
         }
+        if !before.is_at(&site.url, &site.settings) {
+            let (old, new) = (Span::address(&before.url), Span::address(&site.url));
+            let moved = types::text!("site {} was saved at {}, and is now at {}", Span::site(&name), old, new);
+            invocation.output.warn_of(Problem::from(moved));
+        }
         let line = format!("this cluster owns site {name} as generation {}", site.generation);
         invocation.output.result(line, &super::value(&site))
     }
 }
 
+/// Where to adopt a site that a recovery or a promotion has added.
+pub enum Address {
+    /// Where its kit says. The site may have moved since the backup that saved it.
+    OfKit,
+    /// Where the former cluster had it.
+    Saved,
+    /// At a URL in the form of a kit.
+    Given(String),
+}
+
 /// Adopts the site of a kit, and returns its name.
-pub async fn adopt(client: &Client, kit: &Path, options: SiteOptions, trust_address: bool) -> Result<String> {
+pub async fn adopt(client: &Client, kit: &Path, options: SiteOptions, address: Address) -> Result<String> {
     let (site, kit) = site_of_kit(client, kit).await?;
     let keys = ReaderKeys::derive(kit.private).writer;
-    let location = site.url.parse::<site::Location>()?;
-    // An intruder in the cluster that saved the address may have changed it, in order to receive the credentials.
-    if site.awaits_adoption()
-        && location.provider().is_some()
-        && !trust_address
-        && let Some(detour) = find_detour(&site.url, &site.settings, &kit.url)?
-    {
-        return Err(CliError::usage(format!(
-            "site {name} was saved with {detour}, which its kit lacks: if that is right, run `holdfast site adopt {name} \
-             --kit FILE --trust-address`; otherwise move its policies to a new site with `holdfast policy update --site`",
-            name = site.name
-        )));
-    }
-    // The options may be meant for the other sites of a recovery.
-    let options = if location.provider().is_some() { options } else { SiteOptions::default() };
-    let credentials =
-        if site.awaits_adoption() { options.credentials(&location)? } else { site::Credentials::default() };
-    let request = v1::AdoptSiteRequest {
+    let mut request = v1::AdoptSiteRequest {
         site: site.id.0,
         metadata_key: Bytes::copy_from_slice(keys.metadata.expose()),
         digest_key: Bytes::copy_from_slice(keys.digest.expose()),
-        credentials: Some(credentials.into()),
+        credentials: Some(site::Credentials::default().into()),
+        ..Default::default()
     };
-    client.adopt_site(&request).await?;
+    let mut alternative = None;
+    if site.awaits_adoption() {
+        let place = match &address {
+            Address::OfKit => at_url(&site, &kit.url)?,
+            Address::Saved => site.clone(),
+            Address::Given(url) => at_url(&site, url)?,
+        };
+        let location = place.url.parse::<site::Location>()?;
+        // The options may be meant for the other sites of a recovery.
+        let options = if location.provider().is_some() { options } else { SiteOptions::default() };
+        let (of_kit, kit_settings) = from_kit_url(&kit.url)?;
+        let is_elsewhere = matches!(address, Address::OfKit) && !site.is_at(&place.url, &place.settings);
+        alternative = is_elsewhere.then(|| Remedy::trust_saved_address(&site.name, &site.url));
+        request.credentials = Some(options.credentials(&location)?.into());
+        request.kit_outdated = !place.is_at(&of_kit.to_string(), &kit_settings);
+        request.place = Some(place.into());
+    } else if let Address::Given(url) = &address {
+        let problem = types::text!("site {} has been adopted, so only a move changes its address", Span::site(&site.name));
+        return Err(CliError::Advised(problem.remedy(Remedy::move_site(&site.name, url))));
+    }
+    let mut adopted = client.adopt_site(&request).await;
+    if let Err(ClientError::Rejected { failure, .. }) = &mut adopted {
+        failure.remedies.extend(alternative);
+    }
+    adopted?;
     Ok(site.name)
 }
 
-/// Describes the settings through which a site's requests could reach another host than the one in its kit.
-fn find_detour(url: &str, saved: &SiteSettings, kit_url: &str) -> Result<Option<String>> {
-    let (location, kit) = from_kit_url(kit_url)?;
-    let mut detours = Vec::from_iter((location.to_string() != url).then(|| format!("the URL {url:?}")));
-    let mut compare = |name: &str, saved: Option<&str>, expected: Option<&str>| {
-        detours.extend((saved != expected).then(|| format!("the {name} {:?}", saved.unwrap_or("default"))));
-    };
-    compare("endpoint", saved.endpoint.as_deref(), kit.endpoint.as_deref());
-    compare("account", saved.account.as_deref(), kit.account.as_deref());
+/// Returns a saved site at a URL in the form of a kit, with those of its settings that apply there.
+///
+/// An intruder in the cluster that saved the site may have changed its settings, in order to receive the credentials. So this
+/// fails if they could lead its requests to another host than the URL's.
+fn at_url(saved: &Site, url: &str) -> Result<Site> {
+    let (location, given) = from_kit_url(url)?;
     // Kits name no proxy. With TLS, it cannot read the requests.
-    compare("proxy", saved.proxy.as_deref().filter(|_| kit.allow_http), None);
-    if saved.ca_certificates.iter().any(|certificate| !kit.ca_certificates.contains(certificate)) {
-        detours.push("a private CA".to_owned());
+    let proxy = saved.settings.proxy.clone().filter(|_| location.provider().is_some() && !given.allow_http);
+    if !saved.is_at(&location.to_string(), &given) {
+        let SiteSettings { endpoint, region, account, allow_http, ca_certificates, checksum, .. } = given;
+        let portable = saved.settings.portable();
+        let settings = SiteSettings { endpoint, region, account, allow_http, ca_certificates, proxy, checksum, ..portable };
+        return Ok(Site { url: location.to_string(), settings: Box::new(settings), ..saved.clone() });
     }
-    Ok((!detours.is_empty()).then(|| detours.join(" and ")))
+    let has_other_authority = saved.settings.ca_certificates.iter().any(|ca| !given.ca_certificates.contains(ca));
+    let detour = match &saved.settings.proxy {
+        Some(other) if proxy.is_none() => types::text!("the proxy {}", Span::address(other)),
+        _ if has_other_authority => Text::from("a private CA"),
+        _ => return Ok(saved.clone()),
+    };
+    let problem = types::text!("site {} was saved with {}, which its kit lacks", Span::site(&saved.name), detour);
+    let trust = Remedy::trust_saved_address(&saved.name, &saved.url);
+    Err(CliError::Advised(problem.remedy(trust).with_remedies([Remedy::add_other_site(), Remedy::move_policies()])))
 }
 
 /// Reads a kit, and finds its site without opening the repository.
@@ -235,22 +271,31 @@ pub async fn site_of_kit(client: &Client, file: &Path) -> Result<(Site, Recovery
 
 #[cfg(test)]
 mod tests {
+    use site::settings::to_kit_url;
+
     use super::*;
 
     #[test]
-    fn detours_from_the_address_in_the_kit_are_found() {
-        let has_detour = |saved: &str, kit: &str| {
-            let (location, mut settings) = from_kit_url(saved).unwrap();
-            settings.proxy = Some("http://proxy".to_owned());
-            find_detour(&location.to_string(), &settings, kit).unwrap().is_some()
+    fn saved_settings_never_lead_away_from_the_address_in_the_kit() {
+        let adopted = |saved: &str, kit: &str| {
+            let (location, settings) = from_kit_url(saved).unwrap();
+            let settings = Box::new(SiteSettings { proxy: Some("http://proxy".to_owned()), ..settings });
+            let repository = types::RepositoryId(Seed::from_os().uuid());
+            let site = Site::proposed("b".to_owned(), location.to_string(), repository, types::Generation::READ_ONLY);
+            let place = at_url(&Site { settings, ..site }, kit).ok()?;
+            Some((to_kit_url(&place.url, &place.settings), place.settings.proxy.is_some()))
         };
         let kit = "s3://backups/nas";
-        assert!(!has_detour("s3://backups/nas?checksum=md5", kit));
-        for suffix in ["/other", "?endpoint=https://other", "?account=other", "?ca=AAAA"] {
+        let tuned = "s3://backups/nas?checksum=md5";
+        assert_eq!(adopted(tuned, kit), Some((tuned.to_owned(), true)));
+        for suffix in ["/other", "?endpoint=https://other", "?account=other", "/other?ca=AAAA"] {
             let saved = format!("{kit}{suffix}");
-            assert!(has_detour(&saved, kit) && !has_detour(&saved, &saved), "{saved}");
+            assert_eq!(adopted(&saved, kit), Some((kit.to_owned(), true)), "{saved}");
+            assert_eq!(adopted(&saved, &saved), Some((saved.clone(), true)));
         }
+        assert_eq!(adopted("s3://backups/nas?ca=AAAA", kit), None);
         let plain = "s3://backups/nas?endpoint=http://store";
-        assert!(has_detour(plain, plain));
+        assert_eq!(adopted(plain, plain), None);
+        assert_eq!(adopted(kit, plain), Some((plain.to_owned(), false)));
     }
 }

@@ -16,6 +16,7 @@ use types::{SiteSettings, Timestamp};
 use wire::v1::{self, start_restore_request};
 
 use super::{Until, wait};
+use crate::commands::protection::site::{Address, adopt};
 use crate::commands::cluster::job;
 use crate::commands::protection::site::SiteOptions;
 use crate::commands::recovery::repo::kit::{KIT_MODE, check_kit_path};
@@ -106,9 +107,9 @@ pub async fn recover(arguments: Recover, invocation: &mut Invocation) -> Result<
 /// Adopts a further site after a recovery or a promotion. A failure is only a warning.
 pub async fn adopt_other_site(client: &client::Client, kit: &Path, options: SiteOptions, output: &Output) {
     let format = output.format();
-    match Box::pin(crate::commands::protection::site::adopt(client, kit, options, false)).await {
+    match Box::pin(adopt(client, kit, options, Address::OfKit)).await {
         Ok(name) => {
-            notify(format, &format!("adopted site {name}; it has no continuous protection until the next backup"));
+            notify(format, &format!("adopted site {name}; its continuous protection begins with the next backup"));
         }
         Err(error) => {
             let problem = failure_at(&format!("{}: not adopted", kit.display()), &error);
