@@ -133,7 +133,7 @@ impl Uploader {
                 if record.error.is_none() && ACTIONS.contains(&record.event.action) {
                     withdrawal = position;
                     due = due.into_iter().chain([clock.now() + next_delay(&mut delays, record)]).min();
-                } else if Box::pin(self.may_remove_policy(record)).await? {
+                } else if Box::pin(self.changes_policies(record)).await? {
                     // This is not a withdrawal, so a failure raises no alert.
                     due = due.into_iter().chain([clock.now() + next_delay(&mut delays, record)]).min();
                 }
@@ -147,9 +147,13 @@ impl Uploader {
         }
     }
 
-    /// Returns whether an action may have taken a policy away from the site while others remain. A standby that follows that
-    /// policy would otherwise consider itself up to date.
-    async fn may_remove_policy(&self, record: &AuditRecord) -> Result<bool, StateError> {
+    /// Returns whether an action has created a policy, which a standby must bring back, or may have taken one away from the
+    /// site while others remain. A standby that follows that policy would otherwise consider itself up to date.
+    async fn changes_policies(&self, record: &AuditRecord) -> Result<bool, StateError> {
+        if record.error.is_none() && record.event.action == Action::CreatePolicy {
+            // The site already has those that a recovery creates.
+            return Ok(record.author.as_ref().is_some_and(|author| !matches!(author.principal, Principal::Node(_))));
+        }
         if record.error.is_some() || !matches!(record.event.action, Action::UpdatePolicy | Action::DeletePolicy) {
             return Ok(false);
         }

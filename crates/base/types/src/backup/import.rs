@@ -103,7 +103,8 @@ pub enum ImportStep {
     /// Adds a site whose repository has a history, keeping [`Site::state`]. Returns
     /// [`Outcome::Site`](crate::Outcome::Site).
     AttachSite(Box<Site>),
-    /// Makes an earlier backup the base of a policy that has none, and pins the snapshot.
+    /// Makes an earlier backup the base of a policy that has none, and pins the snapshot. Without a snapshot, it only sets
+    /// [`Target::needs_full`].
     SetBase {
         /// The policy.
         policy: PolicyId,

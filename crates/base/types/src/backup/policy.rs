@@ -69,6 +69,7 @@ pub struct Target {
     /// Extents that the base lacks, by file and offset; the next job retries them. Not sent to clients.
     pub base_unreadable: Vec<(Lin, u64)>,
     /// Whether a full backup has failed. The next job is then full too, since the base may be what it was to replace.
+    /// A recovery also sets it for a continuous policy without a base, which the scheduler then backs up.
     pub needs_full: bool,
     /// The running job.
     pub open_job: Option<JobId>,

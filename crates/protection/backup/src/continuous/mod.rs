@@ -92,9 +92,13 @@ pub(crate) fn active_policies(view: &View) -> Result<Vec<PolicyTarget>, StoreErr
 
 /// Returns the policies whose journal cannot go on without a backup, because their base was released before the journal
 /// had a snapshot of its own (docs/protocols/protection-backups.md#base-snapshot). Each comes with the ID of that base.
+/// So do those that a recovery or a promotion has left without a base, with the ID 0.
 pub(crate) fn stranded_policies(view: &View) -> Result<Vec<(PolicyId, SnapshotId)>, Failure> {
     let mut stranded = Vec::new();
     for policy in active_policies(view)? {
+        if awaits_first_base(view, &policy)? {
+            stranded.push((policy.id, SnapshotId(0)));
+        }
         let Some(released) = policy.target.released.filter(|_| policy.spec.continuous.is_some()) else { continue };
         let journal = Journal::of(view, policy.target_id())?;
         let is_prepared = journal.prepared.as_ref().is_some_and(|next| next.position.anchor == released.snapshot);
@@ -104,6 +108,16 @@ pub(crate) fn stranded_policies(view: &View) -> Result<Vec<(PolicyId, SnapshotId
         }
     }
     Ok(stranded)
+}
+
+/// Returns whether a continuous policy is due for the first backup at a site, and can make it.
+fn awaits_first_base(view: &View, policy: &PolicyTarget) -> Result<bool, Failure> {
+    let PolicyTarget { id, spec, target, .. } = policy;
+    // A backup that is rejected during the recovery would not be tried again for a while.
+    if spec.continuous.is_none() || !target.needs_full || target.base.is_some() || view.is_recovering()? {
+        return Ok(false);
+    }
+    Ok(view.destinations(*id)?.eligible().iter().any(|to| to.site.id == target.site && !to.site.is_read_only()))
 }
 
 /// Returns the start of the names of a journal's snapshots.

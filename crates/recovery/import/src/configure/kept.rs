@@ -8,7 +8,7 @@ use backup::Configuration;
 use serde::{Deserialize, Serialize};
 use types::{Condition, Record, RecordUpdate, Stored};
 
-use super::apply_withdrawals;
+use super::catch_up;
 use crate::grant::Grant;
 use crate::job::Job;
 use crate::prepare::latest_configuration;
@@ -66,7 +66,7 @@ pub async fn of_primary(context: &ImportContext, job: &Job) -> Result<Option<Con
     let read = async {
         let repository = Grant::load(context, job.id).await?.open(job, context).await?;
         let mut saved = latest_configuration(&repository).await?;
-        apply_withdrawals(&repository, &mut saved).await?;
+        catch_up(&repository, &mut saved).await?;
         Ok::<_, ImportError>(saved)
     };
     Ok(match load(context, PRIMARY).await? {

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use types::problem::Problem;
 use types::{ClusterId, Condition, RecordUpdate, RecordWrite, Stored, User};
 
+use super::policies::add_later_policies;
 use super::records::write_records;
 use super::rewind::differences;
 use super::withdrawals::{by_name, narrow, own_admins, spare_own_admins};
@@ -24,7 +25,8 @@ const SECRET: &str = "secret";
 type Documents = BTreeMap<(String, String), Value>;
 
 /// Takes from this cluster and its kept configurations what the primary has withdrawn between `known` and `later`. Returns
-/// warnings that name it. It can be repeated after an interruption, because it updates the copy of `known` last.
+/// warnings that name it. It can be repeated after an interruption, because it updates the copy of `known` last. That copy
+/// also gets the later policies.
 #[runtime::boxed]
 pub async fn merge_withdrawals(
     context: &ImportContext,
@@ -35,7 +37,9 @@ pub async fn merge_withdrawals(
     narrow(&mut known, later);
     spare_own_admins(context, &mut known).await?;
     let changes = differences(servable_documents(&known), &before);
-    if changes.is_empty() {
+    let policies = known.policies.len();
+    add_later_policies(&mut known, later);
+    if changes.is_empty() && known.policies.len() == policies {
         return Ok(Vec::new());
     }
     let own_admins = Box::pin(own_admins(context, &known)).await?;

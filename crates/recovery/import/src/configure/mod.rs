@@ -11,6 +11,7 @@ mod merge;
 mod mirror;
 mod outdated;
 mod placement;
+mod policies;
 mod records;
 pub mod rewind;
 mod users;
@@ -26,7 +27,7 @@ use control::{StateError, optional};
 use repo::{ReaderKeys, Repository};
 use site::Credentials;
 use tiering::AccessesReset;
-use types::problem::{Remedy, Span, Text};
+use types::problem::{Problem, Remedy, Span, Text};
 use types::{
     Action, Change, Condition, ErrorKind, Generation, ImportStep, Operation, Outcome, Policy, PolicySpec,
     QuotaOperation, RecordUpdate, Registration, ScheduleOperation, Site, SiteId, SiteSettings, SiteState, Target, text,
@@ -37,6 +38,7 @@ pub use self::ids::{FirstId, check_ids};
 pub use self::links::saved_directory;
 pub use self::merge::merge_withdrawals;
 pub use self::mirror::mirror;
+use self::policies::add_later_policies;
 pub use self::records::saved_records;
 pub use self::withdrawals::{
     apply_withdrawals, highest_lin, narrow, newest_configuration, policies_at, report_withdrawals, spare_own_admins,
@@ -100,10 +102,30 @@ pub async fn add_placement_early(context: &ImportContext, job: &Job, repository:
     Box::pin(Configurer { context, job: &mut job.clone() }.add_placement(&saved)).await
 }
 
+/// The newest configuration in a repository, and what a standby has taken from it.
+pub struct CaughtUp {
+    pub newest: Configuration,
+    /// They name the withdrawals of access, and damaged configurations.
+    pub warnings: Vec<Problem>,
+}
+
+/// Applies the withdrawals and adds the policies of the repository's newest configuration to `saved`, as a standby does.
+#[runtime::boxed]
+pub async fn catch_up(repository: &Repository, saved: &mut Configuration) -> Result<CaughtUp> {
+    let (newest, mut warnings) = newest_configuration(repository).await?;
+    warnings.extend(narrow(saved, &newest));
+    add_later_policies(saved, &newest);
+    Ok(CaughtUp { newest, warnings })
+}
+
 /// Restores the saved configuration.
 pub async fn run(context: &ImportContext, job: &mut Job, grant: &Grant, repository: &Repository) -> Result<()> {
     let mut saved = restored_configuration(repository, job).await?;
-    job.warn_all(apply_withdrawals(repository, &mut saved).await?);
+    job.warn_all(if job.standby().is_some() {
+        catch_up(repository, &mut saved).await?.warnings
+    } else {
+        apply_withdrawals(repository, &mut saved).await?
+    });
     if job.scope.is_instant() {
         // A node that lagged has rejected it the first time, and must have it before clients come.
         send_read_key(context, job, grant).await?;
@@ -125,6 +147,7 @@ pub async fn run(context: &ImportContext, job: &mut Job, grant: &Grant, reposito
         }
     }
     configurer.finish_promotion(&saved, Some(site.id)).await?;
+    configurer.restart_journals().await?;
     configurer.delete_unused_snapshots().await?;
     if job.standby().is_some() { snapshots::delete_working(context, |_| true).await } else { Ok(()) }
 }
@@ -219,7 +242,8 @@ impl Configurer<'_> {
         for policy in &saved.policies {
             self.add_policy(policy, saved).await?;
         }
-        self.finish_promotion(saved, None).await
+        self.finish_promotion(saved, None).await?;
+        self.restart_journals().await
     }
 
     /// On a standby, marks all sites but the `adopted` one, and pauses the policies that it did not follow. That includes
@@ -311,9 +335,11 @@ impl Configurer<'_> {
         let may_continue = !saved.needs_full && has_last_backup(repository, self.job);
         let Some(source) = self.job.sources.iter().find(is_base).filter(|_| may_continue) else {
             if saved.base.is_some() {
+                let is_followed = self.job.standby().is_none_or(|standby| standby.policy == name);
+                let starts = is_followed && self.restarts_journal_of(&created.spec);
+                let until = if starts { "it starts by itself" } else { "until then, its changes are not protected" };
                 self.job.warn(format!(
-                    "the next backup of policy {name:?} is a full one, because its files differ from its last backup; \
-                     until then, its changes are not protected"
+                    "the next backup of policy {name:?} is a full one, because its files differ from its last backup; {until}"
                 ));
             }
             return Ok(());

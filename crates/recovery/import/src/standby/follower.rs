@@ -171,10 +171,10 @@ impl Follower<'_> {
         Ok(())
     }
 
-    /// Takes over the settings of a backup, less what has been withdrawn since. The job's warnings name that.
+    /// Takes over the settings of a backup, with the later policies, and less what has been withdrawn since. The job's warnings
+    /// name the withdrawals.
     async fn mirror(&mut self, saved: &mut Configuration) -> Result<()> {
-        let (newest, mut warnings) = configure::newest_configuration(&self.repository).await?;
-        warnings.extend(configure::narrow(saved, &newest));
+        let configure::CaughtUp { newest, warnings } = configure::catch_up(&self.repository, saved).await?;
         self.is_abandoned = !configure::policies_at(&newest, self.repository.id()).contains(&self.standby.policy);
         configure::spare_own_admins(self.context, saved).await?;
         configure::kept::save(self.context, configure::kept::PRIMARY, saved).await?;

@@ -8,7 +8,8 @@ use backup::Configuration;
 use backup::sites::{PendingPromotion, site_credentials};
 use repo::{RepoError, Repository, WriterKeys};
 use site::{Config, Credentials};
-use types::{ErrorKind, Site};
+use types::problem::{Remedy, Span};
+use types::{ErrorKind, Policy, Site, text};
 
 use crate::configure::{kept, merge_withdrawals, newest_configuration};
 use crate::grant::{Grant, connect};
@@ -83,6 +84,12 @@ impl ImportContext {
             later => later?.filter(|later| later.cluster == known.cluster),
         };
         let Some(later) = later else { return Ok(()) };
+        let is_new = |policy: &&Policy| known.policies.iter().all(|known| known.spec.name != policy.spec.name);
+        for Policy { spec, .. } in later.policies.iter().filter(is_new) {
+            let name = Span::policy(&spec.name);
+            let text = text!("the old primary has since created policy {}: restore its files, and create it here", name);
+            wire::warning::add(text.remedy(Remedy::restore_path()));
+        }
         merge_withdrawals(self, known, &later).await?.into_iter().for_each(wire::warning::add);
         Ok(())
     }

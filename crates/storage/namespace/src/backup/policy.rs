@@ -119,7 +119,12 @@ pub fn at_site(rows: &impl Read, site: SiteId) -> Result<Vec<PolicyTarget>> {
 pub fn set_base(tx: &mut Transaction<'_>, id: PolicyId, recovered: &Target, taken: Timestamp) -> Result<(), Failure> {
     let policy = existing(&*tx, id)?;
     let is_new = policy.target(recovered.site).is_some_and(|target| target.base.is_none() && target.open_job.is_none());
-    let Some(snapshot) = recovered.base_snapshot.filter(|_| is_new) else { return Ok(()) };
+    let Some(snapshot) = recovered.base_snapshot.filter(|_| is_new) else {
+        if let Some(target) = policy.target(recovered.site).filter(|_| is_new && recovered.needs_full) {
+            put_target(tx, id, Target { needs_full: true, ..target.clone() })?;
+        }
+        return Ok(());
+    };
     snapshot::pin(tx, snapshot)?;
     put_target(tx, id, Target { open_job: None, released: None, ..recovered.clone() })?;
     schedule::modify(tx, id.into(), |state, _| state.last_success = Some(taken))

@@ -188,6 +188,8 @@ fn withdrawals_arrive_during_a_download_or_a_test_and_with_a_late_adoption() {
 
         primary.withdraw();
         sleep(Duration::from_secs(14));
+        // A continuous policy would back up as soon as the site is adopted.
+        detached.ok("policy update p --clear continuous");
         let adopted = detached.exits(0, "site adopt cloud --kit DIR/kit --credentials-file DIR/credentials");
         assert_eq!(standbys.each_ref().map(|standby| publishers(standby).len()), [1; 3]);
         sites.iter().for_each(assert_withdrawn);
