@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use backup::sites::Verification;
 use backup::{Item, Piece, Pieces};
 use cluster::ClusterError;
-use namespace::{Failure, Losses, StoreError, View};
+use namespace::{Failure, GivenUpSearch, Losses, StoreError, View};
 use repo::{BlockAddress, ObjectNumber};
 use types::{BlockLocation, Lin, SiteId, VolumeId};
 
@@ -48,8 +48,8 @@ impl Unreadable {
     }
 
     /// Returns whether there is any such block, apart from tiered ones.
-    pub(crate) fn exists(&self) -> Result<bool, StoreError> {
-        Ok(self.losses.count(|_| true, REPAIRS_CHECKED)?.blocks > 0 || self.losses.has_given_up()?)
+    pub(crate) fn exists(&self, search: &GivenUpSearch) -> Result<bool, StoreError> {
+        Ok(self.losses.count(|_| true, REPAIRS_CHECKED)?.blocks > 0 || self.losses.has_given_up(search)?)
     }
 
     /// Returns whether a piece of a file, in the head or in a snapshot, cannot be read.

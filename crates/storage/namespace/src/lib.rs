@@ -87,7 +87,7 @@ pub use view::{
     Writer,
 };
 pub use view::{
-    CandidatePage, FileAuditStatus, FileEventPage, GroupSearch, Losses, LostCount, LostExtent, LostFile, LostPage,
+    CandidatePage, FileAuditStatus, FileEventPage, GivenUpSearch, GroupSearch, Losses, LostCount, LostExtent, LostFile, LostPage,
     LostSample, OpenHandle, PlacedBlock, RangeExtents,
 };
 

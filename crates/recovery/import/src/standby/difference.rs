@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use backup::{Item, Piece, Pieces, inode_record};
 use control::optional;
-use namespace::{ChangeFlags, Failure, View};
+use namespace::{ChangeFlags, Failure, GivenUpSearch, View};
 use repo::sort::{Sortable, Sorted, Sorter, SpillDir};
 use repo::{Backup, EntryRecord, EntryRow, ExtentRecord, ExtentRow, InodeRecord, RowStream};
 use restore::Keyed;
@@ -170,10 +170,11 @@ impl Difference {
         view: &View,
         earlier: Option<&Earlier>,
         lag: Lag,
+        given_up: &GivenUpSearch,
         spill: &Arc<SpillDir>,
     ) -> Result<Self> {
         let unreadable = Unreadable::recorded(view)?;
-        let unreadable = unreadable.exists()?.then_some(&unreadable);
+        let unreadable = unreadable.exists(given_up)?.then_some(&unreadable);
         // No index leads from a lost block to its files, so all of them are compared.
         let changed = match earlier.filter(|_| unreadable.is_none()) {
             Some(earlier) => Box::pin(earlier.changed(backup, view)).await?,

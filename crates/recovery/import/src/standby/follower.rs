@@ -7,6 +7,7 @@ use std::time::Duration;
 use backup::Configuration;
 use control::job::shared;
 use control::{CancelOnDrop, optional};
+use namespace::GivenUpSearch;
 use parking_lot::Mutex;
 use repo::names::Writer;
 use repo::sort::SpillDir;
@@ -55,6 +56,7 @@ pub struct Follower<'a> {
     /// Whether the newest configuration shows that the policy no longer backs up to this repository.
     is_abandoned: bool,
     index: Arc<Mutex<BlockIndex>>,
+    given_up: GivenUpSearch,
     /// The configurations whose withdrawals it has applied, unless it has just started.
     applied: Option<Configurations>,
     configurations_listed: tokio::time::Instant,
@@ -102,6 +104,7 @@ pub async fn run(Restorer { context, scratch }: &Restorer, worker: Worker, grant
         last_news: commits_listed,
         is_abandoned: false,
         index: Arc::new(Mutex::new(index)),
+        given_up: GivenUpSearch::default(),
         applied: None,
         configurations_listed: commits_listed,
     };
@@ -310,13 +313,14 @@ impl Follower<'_> {
         });
         let lag = self.lag(backup, LaggingFiles::new()).await?;
         let backup = backup.clone();
+        let given_up = self.given_up.clone();
         let stop = CancelOnDrop::default();
         let stopped = stop.0.clone();
         // Mostly CPU-bound, with blocking reads of the state in between.
         blocking_future(move || async move {
             let open = |base: Base| optional(view.at(base.snapshot).map(|view| Earlier { view, base, is_retained }));
             let earlier = base.map(open).transpose()?.flatten().or(copied);
-            let comparison = Box::pin(Difference::of_backup(&backup, &view, earlier.as_ref(), lag, &spill));
+            let comparison = Box::pin(Difference::of_backup(&backup, &view, earlier.as_ref(), lag, &given_up, &spill));
             stopped.unless_cancelled(comparison).await.unwrap_or(Err(ImportError::Superseded))
         })
         .await

@@ -62,6 +62,7 @@ pub fn relocate(tx: &mut Transaction<'_>, relocations: &[Relocation]) -> Result<
                 // No reader can use what is left of the block, so there is no quarantine.
                 tx.release_location(*block, from, FreedReplica::NO_QUARANTINE)?;
                 tx.put::<Locations>(block, &BlockLocation::Lost);
+                tx.progress.last_loss = tx.revision();
             }
         }
     }

@@ -1,8 +1,10 @@
 //! Lost blocks, and the files that use them (docs/protocols/storage-data.md#lost-blocks).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use types::{
     Backfill, BackfillScan, BlockId, BlockLocation, Extent, Lin, NodeId, OperationError, PgId, PlacementGroup, Replica,
     Revision, Snapshot, SnapshotState, VolumeId,
@@ -30,6 +32,10 @@ pub struct Losses {
     /// The groups whose complete members do not suffice for a read.
     groups: BTreeMap<PgId, IncompleteGroup>,
 }
+
+/// Remembers that [`Losses::has_given_up`] has found no block, by the revision of the last loss before that. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct GivenUpSearch(Arc<Mutex<Option<Revision>>>);
 
 struct IncompleteGroup {
     group: PlacementGroup,
@@ -184,13 +190,19 @@ impl Losses {
         self.groups.values().filter(awaits_scan).map(|group| group.group.id).take(GROUPS_PER_OPERATION_MAX).collect()
     }
 
-    /// Returns whether any block has been given up. Reads the locations of all blocks that have moved, unless it finds one.
-    pub fn has_given_up(&self) -> Result<bool> {
+    /// Returns whether any block has been given up. Reads the locations of all blocks that have moved, unless it finds one,
+    /// or `search` has found none and none has been given up since.
+    pub fn has_given_up(&self, search: &GivenUpSearch) -> Result<bool> {
+        let last_loss = Some(self.view.progress.last_loss);
+        if *search.0.lock() == last_loss {
+            return Ok(false);
+        }
         for row in self.view.rows.all::<Locations>() {
             if row?.1 == BlockLocation::Lost {
                 return Ok(true);
             }
         }
+        *search.0.lock() = last_loss;
         Ok(false)
     }
 

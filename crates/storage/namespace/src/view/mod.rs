@@ -34,7 +34,7 @@ pub use groups::{GroupSearch, PlacedBlock};
 pub use leases::{Lease, OutstandingRecall};
 pub use locations::{CandidatePage, TieredPage};
 pub use locks::NamedLock;
-pub use losses::{Losses, LostCount, LostExtent, LostFile, LostPage, LostSample};
+pub use losses::{GivenUpSearch, Losses, LostCount, LostExtent, LostFile, LostPage, LostSample};
 pub use quotas::Allowance;
 pub use registry::SessionState;
 pub use replicas::{Backlog, Repair, ReplicaCursor};

@@ -492,6 +492,9 @@ pub struct ProgressRow {
     /// Only entries of release 0.4.0 advance it. A rollback does not restore it.
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
     pub digest_pass: DigestPass,
+    /// The revision that last gave up a block, unless an earlier release did. A rollback does not restore it.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub last_loss: Revision,
 }
 
 /// The last ids allocated from the sequences that users see. Each sequence starts at 1 and never reuses an id.

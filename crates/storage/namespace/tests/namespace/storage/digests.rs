@@ -1,6 +1,8 @@
 //! The digests in the rows of blocks, and the pass that a log from release 0.4.0 may continue.
 
-use namespace::Family;
+use std::collections::BTreeMap;
+
+use namespace::{Family, GivenUpSearch};
 use types::{
     BlockId, Change, CloneRange, Content, Digest, Lin, NewLocation, NewReplicas, Operation, Outcome, PgId, PgVersion,
     Relocation, ReplicaOperation, ReplicaSet, SessionId,
@@ -70,6 +72,29 @@ fn digest_of_a_block_that_was_given_up_is_found_in_a_snapshot_and_then_in_the_ca
     assert_eq!(view.given_up_digest(extent.block, || true).unwrap(), None, "the search was cancelled");
     view.cache_digest(&extent).unwrap();
     assert_eq!(view.given_up_digest(extent.block, || true).unwrap(), Some(extent.digest));
+}
+
+#[test]
+fn search_for_blocks_that_were_given_up_is_repeated_only_after_a_loss() {
+    let (mut fixture, session) = Fixture::with_pool();
+    for sequence in 0..10 {
+        file(&mut fixture, session, sequence);
+    }
+    let search = GivenUpSearch::default();
+    let find = |fixture: &Fixture| {
+        let view = fixture.view();
+        let losses = view.losses(&BTreeMap::new(), &BTreeMap::new()).unwrap();
+        view.take_rows_read(Family::Location);
+        (losses.has_given_up(&search).unwrap(), view.take_rows_read(Family::Location) > 0)
+    };
+    relocate(&mut fixture, session, 0, NewLocation::Replicas(replicas(session, 10)));
+    assert_eq!(find(&fixture), (false, true));
+    relocate(&mut fixture, session, 1, NewLocation::Replicas(replicas(session, 11)));
+    assert_eq!(find(&fixture), (false, false));
+    relocate(&mut fixture, session, 2, NewLocation::Lost);
+    assert_eq!([find(&fixture), find(&fixture)], [(true, true); 2]);
+    relocate(&mut fixture, session, 2, NewLocation::Healed(replicas(session, 12), published(session, 2)));
+    assert_eq!([find(&fixture), find(&fixture)], [(false, true), (false, false)]);
 }
 
 #[test]
