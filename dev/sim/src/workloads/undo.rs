@@ -52,6 +52,7 @@ struct Change {
 #[derive(Clone, Copy)]
 enum Kind {
     Append,
+    Link,
     Put,
     Rename,
     Remove,
@@ -64,11 +65,12 @@ impl User {
 
     fn begin(&mut self, cli: &Cli, seed: &Seed) {
         let number = self.changes.len();
-        let kinds = [Kind::Append, Kind::Put, Kind::Rename, Kind::Remove];
+        let kinds = [Kind::Append, Kind::Link, Kind::Put, Kind::Rename, Kind::Remove];
         let kind = if number < OLD_FILES { crate::run::pick(seed, &kinds) } else { Kind::Put };
         let file = self.file(number);
         let line = match kind {
             Kind::Append => format!("append /{file}"),
+            Kind::Link => format!("ln /{file} /{file}.moved"),
             Kind::Put => format!("put - /{file}"),
             Kind::Rename => format!("mv /{file} /{file}.moved"),
             Kind::Remove => format!("rm /{file}"),
@@ -93,6 +95,7 @@ impl User {
                 _ if self.name == UNDONE => files.extend([(file, (number < OLD_FILES).then(old)), (moved, None)]),
                 _ if !change.is_acknowledged => drop(files.remove(&file)),
                 Kind::Append => files.extend([(file, Some(old() + NEW))]),
+                Kind::Link => files.extend([(moved, Some(old()))]),
                 Kind::Put => files.extend([(file, Some(NEW.to_owned()))]),
                 Kind::Rename => files.extend([(file, None), (moved, Some(old()))]),
                 Kind::Remove => files.extend([(file, None)]),
@@ -120,7 +123,8 @@ impl Undo {
             let path = format!("/{OFFICE}/{}", user.file(number));
             let has_path =
                 |field: &str| events.iter().any(|event| event.get(field).is_some_and(|found| *found == path));
-            if !has_path("path") && !has_path("new_path") {
+            let mut links = events.iter().filter_map(|event| event.get("other_paths")?.as_array()).flatten();
+            if !has_path("path") && !has_path("new_path") && !links.any(|link| *link == path) {
                 return Err(Failure::new(CHECKER, format!("the file audit lacks the change of {path}")));
             }
         }
