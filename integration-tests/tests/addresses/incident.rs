@@ -199,6 +199,15 @@ fn check_smb_audit(cli: &Cli, host: IpAddr, bob: Share<'_>) {
     assert_eq!(actor_of(cli, "--path /office/smb/31.pdf --action setattr"), by("bob"));
 }
 
+/// A share that contains an export which audits reads records the reads of that export's files, and no others.
+fn check_smb_audit_of_inner_export(cli: &Cli, host: IpAddr, bob: Share<'_>) {
+    cli.all_ok(&["export create inner /office/smb --audit-reads", "export update office --no-audit-reads"]);
+    bob.ok("put ransom.txt native/outer; put ransom.txt smb/inner; get native/outer copy; get smb/inner copy");
+    assert_eq!(actor_of(cli, "--path /office/smb/inner --action read"), format!("bob {host} smb"));
+    assert_eq!(cli.rows("audit --files --path /office/native/outer --action read"), Vec::<Value>::new());
+    cli.all_ok(&["export update office --audit-reads", "export delete inner", "fs rm /office/native/outer"]);
+}
+
 /// Each command ends Bob's connection, which closes the file that he holds.
 fn check_smb_open_files(cli: &Cli, host: IpAddr, bob: Share<'_>) {
     let holder = || cli.rows("fs open /office/smb").into_iter().find(|row| row["path"] == "/office/smb/00.pdf");
@@ -230,6 +239,7 @@ fn check_smb(cli: &Cli) {
     finish(connected, "mkdir late");
     cli.exits(3, "fs stat /office/late");
     check_smb_audit(cli, host, bob);
+    check_smb_audit_of_inner_export(cli, host, bob);
     check_smb_open_files(cli, host, bob);
 
     // The share follows its directory through a removal and a restore.

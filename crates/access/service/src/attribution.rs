@@ -11,8 +11,8 @@ use bytes::Bytes;
 use cluster::ClusterError;
 use namespace::View;
 use types::{
-    Actor, Author, Change, CloneRange, ErrorKind, FileAccess, FileAuditor, Lin, Name, OperationError, Origin, Principal, Protocol,
-    Request,
+    Actor, Author, Change, CloneRange, ErrorKind, FileAccess, FileAuditor, Lin, Name, OperationError, Origin,
+    Principal, Protocol, Request,
 };
 use wire::{Relay, RequestId};
 
@@ -125,8 +125,10 @@ impl Admission {
             return context.state.propose_all(requests).await;
         }
         let changes = || requests.iter().map(|request| request.operation.change());
-        let entries: Vec<_> = changes().filter(|_| self.subject.is_some()).map(|change| change.and_then(entry_of)).collect();
-        let clones: Vec<_> = changes().enumerate().filter_map(|(index, change)| Some((index, clone_of(change?)?))).collect();
+        let entries: Vec<_> =
+            changes().filter(|_| self.subject.is_some()).map(|change| change.and_then(entry_of)).collect();
+        let clones: Vec<_> =
+            changes().enumerate().filter_map(|(index, change)| Some((index, clone_of(change?)?))).collect();
         let results = context.state.propose_all(requests).await?;
         for (_, clone) in clones.iter().filter(|(index, _)| matches!(results.get(*index), Some(Ok(_)))) {
             context.state.peek(|head| self.audit_clone(&head, clone))?;

@@ -64,7 +64,8 @@ impl Node {
         register(Registration::AddSite(site.into()));
         let site = cluster.view().sites().unwrap()[0].id;
         let head = Some(CommitReference { number: 1, name: "commit".into() });
-        let step = MaintenanceStep::Adopt { generation: Generation(1), credentials: None, epoch: Epoch(1), head, place: None };
+        let step =
+            MaintenanceStep::Adopt { generation: Generation(1), credentials: None, epoch: Epoch(1), head, place: None };
         cluster.apply(None, JobOperation::Maintain { site, step }.into()).unwrap();
         let Ok(Outcome::Session(session)) = cluster.apply(None, Operation::OpenSession { label: "test".into() }) else {
             panic!("no session")

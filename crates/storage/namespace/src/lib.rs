@@ -87,8 +87,8 @@ pub use view::{
     Writer,
 };
 pub use view::{
-    CandidatePage, FileAuditStatus, FileEventPage, GivenUpSearch, GroupSearch, Losses, LostCount, LostExtent, LostFile, LostPage,
-    LostSample, OpenHandle, PlacedBlock, RangeExtents,
+    CandidatePage, FileAuditStatus, FileEventPage, GivenUpSearch, GroupSearch, Losses, LostCount, LostExtent, LostFile,
+    LostPage, LostSample, OpenHandle, PlacedBlock, RangeExtents,
 };
 
 /// The names and versions of this crate's on-disk formats, for `--version`.

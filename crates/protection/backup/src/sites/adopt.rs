@@ -347,8 +347,11 @@ async fn take_over(
 /// Converts the error of an adoption. The usual remedies for a move are options of a restore, which an adoption lacks.
 fn not_adopted(record: &Site, error: RepoError) -> Failure {
     let RepoError::Moved { to, .. } = &error else { return failed(error) };
-    let first =
-        if record.awaits_adoption() { Remedy::adopt_moved_site(&record.name, to) } else { Remedy::check_other_cluster() };
+    let first = if record.awaits_adoption() {
+        Remedy::adopt_moved_site(&record.name, to)
+    } else {
+        Remedy::check_other_cluster()
+    };
     let remedies = vec![first, Remedy::add_other_site(), Remedy::move_policies()];
     site_failure(error.kind(), Problem { remedies, ..error.explain() })
 }

@@ -87,7 +87,8 @@ impl ImportContext {
         let is_new = |policy: &&Policy| known.policies.iter().all(|known| known.spec.name != policy.spec.name);
         for Policy { spec, .. } in later.policies.iter().filter(is_new) {
             let name = Span::policy(&spec.name);
-            let text = text!("the old primary has since created policy {}: restore its files, and create it here", name);
+            let text =
+                text!("the old primary has since created policy {}: restore its files, and create it here", name);
             wire::warning::add(text.remedy(Remedy::restore_path()));
         }
         merge_withdrawals(self, known, &later).await?.into_iter().for_each(wire::warning::add);

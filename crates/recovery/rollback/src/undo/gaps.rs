@@ -163,7 +163,10 @@ fn from_difference(files: &Files, file: Lin, is_written: bool, recorded: History
         is_created_by_user: saved.is_none(),
         added: &now - &before,
         removed: &before - &now,
-        relocation: Relocation { departures: before.iter().map(|slot| (slot.parent, since)).collect(), to: moved.cloned() },
+        relocation: Relocation {
+            departures: before.iter().map(|slot| (slot.parent, since)).collect(),
+            to: moved.cloned(),
+        },
         ..History::default()
     };
     history.attributes.first_by_user = live.is_some().then_some(since);

@@ -101,7 +101,8 @@ impl Intent<'_> {
                 let Outcome::Inode(inode) = outcome else { return Ok(None) };
                 let place = tx.place_in(parent, name.as_bytes())?;
                 let entry = EntryRow { lin: inode.lin, kind: inode.kind };
-                let links = if action == FileAction::Link { tx.other_links(entry, &place)? } else { OtherLinks::default() };
+                let links =
+                    if action == FileAction::Link { tx.other_links(entry, &place)? } else { OtherLinks::default() };
                 Ok(Some(FileEvent { displaced, links, ..event(tx, actor, action, entry, place) }))
             }
             Self::Remove { parent, name, entry } => {

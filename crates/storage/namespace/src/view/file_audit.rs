@@ -3,7 +3,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use types::{Actor, FileAuditGap, FileEvent, FileEventFilter, Lin, Name, Revision, SessionId, Timestamp, path_components};
+use types::{
+    Actor, FileAuditGap, FileEvent, FileEventFilter, Lin, Name, Revision, SessionId, Timestamp, path_components,
+};
 
 use super::View;
 use crate::error::{Failure, Result};
@@ -82,10 +84,12 @@ impl Selector<'_> {
             return Ok(*known);
         }
         let path = self.filter.path.as_deref().unwrap_or_default();
-        let Ok(names) = path_components(path).map(|name| Name::new(name.to_vec())).collect::<Result<Vec<_>, _>>() else {
+        let Ok(names) = path_components(path).map(|name| Name::new(name.to_vec())).collect::<Result<Vec<_>, _>>()
+        else {
             return Ok(false);
         };
-        let root = names.iter().try_fold(Lin::ROOT, |parent, name| self.view.lookup(parent, name).map(|entry| entry.lin));
+        let root =
+            names.iter().try_fold(Lin::ROOT, |parent, name| self.view.lookup(parent, name).map(|entry| entry.lin));
         let is_linked = match root.and_then(|root| self.view.is_beneath(lin, root)) {
             Ok(is_linked) => is_linked,
             Err(Failure::Rejected(_)) => false,

@@ -2,9 +2,9 @@
 
 mod access;
 mod audit;
+mod audited_reads;
 mod blocks;
 mod changed_ranges;
-mod audited_reads;
 mod changes;
 mod digests;
 mod erasure;

@@ -224,7 +224,8 @@ pub async fn adopt(client: &Client, kit: &Path, options: SiteOptions, address: A
         request.kit_outdated = !place.is_at(&of_kit.to_string(), &kit_settings);
         request.place = Some(place.into());
     } else if let Address::Given(url) = &address {
-        let problem = types::text!("site {} has been adopted, so only a move changes its address", Span::site(&site.name));
+        let problem =
+            types::text!("site {} has been adopted, so only a move changes its address", Span::site(&site.name));
         return Err(CliError::Advised(problem.remedy(Remedy::move_site(&site.name, url))));
     }
     let mut adopted = client.adopt_site(&request).await;
@@ -246,7 +247,8 @@ fn at_url(saved: &Site, url: &str) -> Result<Site> {
     if !saved.is_at(&location.to_string(), &given) {
         let SiteSettings { endpoint, region, account, allow_http, ca_certificates, checksum, .. } = given;
         let portable = saved.settings.portable();
-        let settings = SiteSettings { endpoint, region, account, allow_http, ca_certificates, proxy, checksum, ..portable };
+        let settings =
+            SiteSettings { endpoint, region, account, allow_http, ca_certificates, proxy, checksum, ..portable };
         return Ok(Site { url: location.to_string(), settings: Box::new(settings), ..saved.clone() });
     }
     let has_other_authority = saved.settings.ca_certificates.iter().any(|ca| !given.ca_certificates.contains(ca));

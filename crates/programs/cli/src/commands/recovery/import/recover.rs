@@ -16,9 +16,9 @@ use types::{SiteSettings, Timestamp};
 use wire::v1::{self, start_restore_request};
 
 use super::{Until, wait};
-use crate::commands::protection::site::{Address, adopt};
 use crate::commands::cluster::job;
 use crate::commands::protection::site::SiteOptions;
+use crate::commands::protection::site::{Address, adopt};
 use crate::commands::recovery::repo::kit::{KIT_MODE, check_kit_path};
 use crate::commands::recovery::repo::kits::{failure_at, newest_site};
 use crate::commands::recovery::repo::open::{BackupOptions, RepositoryOptions, read_kit};

@@ -73,7 +73,8 @@ impl Sites for AdminService {
     async fn adopt(&self, request: Request<v1::AdoptSiteRequest>) -> RpcResult<v1::Site> {
         let admin = self.site_admin(&request)?;
         let confinement = self.daemon.config.confinement.of_caller(&request);
-        let v1::AdoptSiteRequest { site, metadata_key, digest_key, credentials, place, kit_outdated } = request.into_inner();
+        let v1::AdoptSiteRequest { site, metadata_key, digest_key, credentials, place, kit_outdated } =
+            request.into_inner();
         let mut record = self.daemon.member()?.site(SiteId(site)).await?;
         if let Some(place) = place.filter(|_| record.awaits_adoption()) {
             let types::Site { url, settings, .. } = types::Site::try_from(place)?;
