@@ -10,7 +10,7 @@ use vfs::{FrontEnd, Node, OpenMode, Vfs};
 use wire::v1;
 
 use super::attribution::name;
-use crate::harness::{Daemons, content, find, get_at, new_file, put, seed, simulate};
+use crate::harness::{Daemons, content, find, get_at, new_file, put, remove, seed, simulate};
 
 const MIB: u64 = 1 << 20;
 const PAGE: u64 = 4096;
@@ -41,7 +41,11 @@ async fn sleep(time: Duration) {
 
 impl Image {
     async fn new(nodes: usize, length: u64) -> Self {
-        let daemons = Daemons::start_with(nodes, TABLES);
+        Box::pin(Self::with(nodes, length, TABLES)).await
+    }
+
+    async fn with(nodes: usize, length: u64, tables: &str) -> Self {
+        let daemons = Daemons::start_with(nodes, tables);
         daemons.form().await;
         let session = daemons.client_of(0..nodes).await.open_session("test").await.unwrap();
         let expected = content(1, length as usize);
@@ -219,6 +223,27 @@ fn clone_stays_shared() {
         sleep(COLD * 2).await;
         assert!(image.extents().await == before && image.rewritten_bytes().await == 0);
         assert!(get_at(image.session.client(), clone.lin, None).await.unwrap() == image.expected);
+    });
+}
+
+#[test]
+fn full_volume_postpones_the_work() {
+    simulate(async || {
+        let tables = TABLES.replace("[sessions]", "reserve_mib = 1\ncapacity_mib = 24\n[sessions]");
+        let mut image = Image::with(1, 2 * MIB, &tables).await;
+        image.age(64).await;
+        put(&image.session, "filler", b"").await;
+        let filler = find(image.session.client(), "filler").await;
+        let mut appends = 0;
+        while image.session.append(filler, content(appends, 512 << 10).into()).await.is_ok() {
+            appends += 1;
+        }
+        sleep(COLD * 2).await;
+        assert_eq!(image.rewritten_bytes().await, 0, "after {appends} appends");
+        remove(&image.session, "filler").await.unwrap();
+        sleep(COLD * 8).await;
+        assert!(image.rewritten_bytes().await > 0);
+        image.assert_content().await;
     });
 }
 

@@ -167,3 +167,23 @@ fn added_disk_takes_writes_during_a_hold() {
         put_tree(&cli, "new", 200_000);
     });
 }
+
+#[test]
+fn hold_lets_tails_be_flushed_but_no_block_be_replaced() {
+    simulate(|| {
+        let mut cluster = Cluster::formed_with(1, "[blocks]\ndefragment_after_seconds = 1\n").unwrap();
+        hold(&mut cluster);
+        let cli = cluster.cli(1);
+        let extents = || cli.json("fs defragment --dry-run /log")["extents_before"].as_u64().unwrap();
+        for line in ["fs put - /log"].into_iter().chain(["fs append /log"; 7]) {
+            // As tails, these bytes are two extents.
+            cli.with_input(&[b'x'; 8000]).ok(line);
+            sleep(Duration::from_secs(4));
+        }
+        assert_eq!(extents(), 8);
+        cli.fails("fs defragment /log", "pauses defragmentation");
+        release(&cli, "metadata_repaired");
+        sleep(WORK_TIME);
+        assert_eq!(extents(), 1);
+    });
+}

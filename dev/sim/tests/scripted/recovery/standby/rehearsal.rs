@@ -202,3 +202,20 @@ fn node_that_is_paused_at_the_end_of_a_test_reverts_nothing_later() {
         assert_eq!(other.rows("snapshot schedule list").len(), 1);
     });
 }
+
+#[test]
+fn standby_rewrites_nothing_even_during_a_test() {
+    simulate(|| {
+        let (_primary_site, primary, _bucket) = start_primary();
+        primary.ok("backup run p");
+        let site = Cluster::formed_with(1, "[blocks]\ndefragment_after_seconds = 1\n").unwrap();
+        let standby = site.cli(1).in_dir(primary.dir());
+        standby.all_ok(&[FOLLOW, "cluster promote --test"]);
+        standby.with_input(&[b'x'; 8000]).ok("fs append /data/first");
+        sleep(Duration::from_secs(10));
+        let metrics = || site.nodes()[0].metrics().unwrap();
+        assert!(metrics().contains("holdfast_defragment_bytes_total 0\n"));
+        standby.fails("fs defragment /data", "test");
+        assert!(metrics().contains("holdfast_defragment_rewrites_total 0\n"));
+    });
+}
