@@ -2,6 +2,7 @@
 
 pub(crate) mod append;
 pub(crate) mod clone;
+pub(crate) mod full_tails;
 pub(crate) mod random_access;
 pub(crate) mod reader;
 pub(crate) mod restore_paths;

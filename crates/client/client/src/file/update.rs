@@ -210,13 +210,21 @@ impl Session {
     }
 
     async fn stage_with(&self, updates: Vec<FileUpdate>, chunking: Chunking) -> Result<Vec<StagedUpdate>> {
-        let in_blocks = updates.iter().filter(|update| update.form_without_blocks().is_none()).cloned().collect();
+        let forms: Vec<_> = updates.iter().map(|update| self.form_in_change(update)).collect();
+        let in_blocks = updates.iter().zip(&forms).filter(|(_, form)| form.is_none());
+        let in_blocks = in_blocks.map(|(update, _)| update.clone()).collect();
         let mut stored = self.store(in_blocks, chunking, 0).await?.into_iter();
-        let staged = |update: FileUpdate| {
-            let form = update.form_without_blocks().or_else(|| stored.next())?;
+        let staged = |(update, form): (FileUpdate, Option<Form>)| {
+            let form = form.or_else(|| stored.next())?;
             Some(StagedUpdate { update, form, retries: PublishRetries::default() })
         };
-        Ok(updates.into_iter().filter_map(staged).collect())
+        Ok(updates.into_iter().zip(forms).filter_map(staged).collect())
+    }
+
+    /// Returns the form in which an update's bytes travel in its change, unless they need blocks.
+    fn form_in_change(&self, update: &FileUpdate) -> Option<Form> {
+        let is_full = || self.full_tails().lock().contains(update.lin, self.client().shared.clock.now());
+        update.form_without_blocks().filter(|form| !matches!(form, Form::Patch) || update.ranges.is_empty() || !is_full())
     }
 
     /// Stores each update in blocks, starting `first` groups after its preferred placement group.
@@ -251,7 +259,10 @@ impl Session {
         let first = match staged.form {
             // Another client has already made the file longer.
             Form::Inline(_) if failure.code == ErrorCode::RangeChanged => 0,
-            Form::Patch if failure.code == ErrorCode::TailFull => 0,
+            Form::Patch if failure.code == ErrorCode::TailFull => {
+                self.full_tails().lock().record_refusal(staged.update.lin, self.client().shared.clock.now());
+                0
+            }
             Form::Inline(_) | Form::Patch => return Ok(false),
             Form::Blocks(..) => {
                 let Some(remedy) = staged.retries.remedy(self, failure) else { return Ok(false) };

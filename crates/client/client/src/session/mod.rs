@@ -21,6 +21,7 @@ use types::{Attributes, Change, ClusterId, ErrorKind, Outcome, RequestKey, Sessi
 use wire::{ErrorCode, Failure, v1};
 
 use crate::error::{check_count, checked};
+use crate::file::full_tails::FullTails;
 use crate::session::batch::{Batch, batches};
 use crate::session::block_ids::{BlockIds, ReportMark};
 use crate::session::lease::Lease;
@@ -60,6 +61,7 @@ struct Shared {
     small_files: SmallFileStripes,
     requests: Semaphore,
     lease: Arc<Lease>,
+    full_tails: Mutex<FullTails>,
     /// Stops the keepalive task.
     ended: Shutdown,
 }
@@ -157,6 +159,7 @@ impl Client {
             discarded_before: SessionId(opened.discarded_before),
             numbers: Mutex::new(Sequences { next: 1, in_flight: BTreeSet::new() }),
             completed: Notify::new(),
+            full_tails: Mutex::default(),
             blocks: BlockIds::new(SessionId(opened.session)),
             small_files: SmallFileStripes::new(SessionId(opened.session)),
             requests: Semaphore::new(REQUESTS_IN_FLIGHT),
@@ -222,6 +225,10 @@ impl Session {
 
     pub(crate) fn small_files(&self) -> &SmallFileStripes {
         &self.shared.small_files
+    }
+
+    pub(crate) fn full_tails(&self) -> &Mutex<FullTails> {
+        &self.shared.full_tails
     }
 
     pub(crate) fn block_ids(&self) -> &Arc<BlockIds> {
