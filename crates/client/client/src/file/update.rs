@@ -224,7 +224,9 @@ impl Session {
     /// Returns the form in which an update's bytes travel in its change, unless they need blocks.
     fn form_in_change(&self, update: &FileUpdate) -> Option<Form> {
         let is_full = || self.full_tails().lock().contains(update.lin, self.client().shared.clock.now());
-        update.form_without_blocks().filter(|form| !matches!(form, Form::Patch) || update.ranges.is_empty() || !is_full())
+        update
+            .form_without_blocks()
+            .filter(|form| !matches!(form, Form::Patch) || update.ranges.is_empty() || !is_full())
     }
 
     /// Stores each update in blocks, starting `first` groups after its preferred placement group.

@@ -77,7 +77,7 @@ struct Journal {
     intact_at: Cell<Duration>,
     /// The error that has ended it.
     error: Cell<Option<vfs::Error>>,
-    /// The path of a file that it has read back with other content than it had written.
+    /// The path of a file that it has read back with other content, or fewer allocated bytes, than it had written.
     misread: RefCell<Option<String>>,
 }
 

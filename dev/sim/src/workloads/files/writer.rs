@@ -230,6 +230,10 @@ impl Writer<'_> {
             // A replay has saved the last writes under a conflict name, which this must report.
             self.sync().await?;
         }
+        // These files have no holes.
+        if stat.attributes.allocated < stat.attributes.size {
+            self.journal.misread.replace(Some(self.path(text)));
+        }
         self.write_and_close(&handle, file).await
     }
 

@@ -1,15 +1,16 @@
 //! What the small reads, writes and syncs of a database or a virtual machine cost through a `vfs`.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use client::Session;
 use futures::future::join_all;
 use runtime::{Clock, Tasks};
-use types::{AttributeChanges, Change, FileKind, FileOwner, LeaseMode, Lin, Tail};
-use vfs::{FileHandle, FrontEnd, NewFile, Node, OpenMode, Vfs, WriteMode};
+use types::{AttributeChanges, Change, Clearing, FileKind, FileOwner, LeaseMode, Lin, Tail};
+use vfs::{Fallocate, FileHandle, FrontEnd, NewFile, Node, OpenMode, Vfs, WriteMode};
 
 use super::attribution::name;
-use crate::harness::{Daemons, content, simulate};
+use crate::harness::{Daemons, content, seed, simulate};
 
 const PAGE: u64 = 4096;
 const MIB: u64 = 1 << 20;
@@ -212,6 +213,64 @@ fn thin_image_looks_thin_while_it_is_written() {
                 disk.write_and_sync(offsets(), generation).await;
             }
             assert_eq!(disk.allocated().await, 10 * PAGE, "{front_end:?}: overwrites allocate nothing");
+        });
+    }
+}
+
+/// Checks a read of `pages`, and the allocated bytes, against the generation of each page that has data.
+async fn assert_matches(disk: &Disk, model: &BTreeMap<u64, u64>, offset: u64, pages: u64) {
+    let found = disk.vfs.read(&disk.file, offset, (pages * PAGE) as u32).await.unwrap().concat();
+    for (offset, found) in (offset..).step_by(PAGE as usize).zip(found.chunks(PAGE as usize)) {
+        let expected =
+            model.get(&offset).map_or_else(|| vec![0; PAGE as usize], |generation| page(offset, *generation));
+        assert!(found == expected, "the page at {offset} is not of generation {:?}", model.get(&offset));
+    }
+    assert!(disk.allocated().await >= model.len() as u64 * PAGE);
+}
+
+#[test]
+fn random_writes_discards_and_reads_match_a_model() {
+    for front_end in [LEASED, UNLEASED] {
+        simulate(async move || {
+            let seed = seed();
+            let disk = Disk::new(front_end).await;
+            let other = disk.other_session().await;
+            let mut model = BTreeMap::from([(0, 0)]);
+            // Eight areas of 256 KiB, in different stripes and on both sides of 512 MiB.
+            let any_page = || seed.below(8) * 100 * MIB + seed.below(64) * PAGE;
+            for generation in 1..=80 {
+                let mut offsets: Vec<_> = (0..[1, 3, 20, 200][seed.below(4) as usize]).map(|_| any_page()).collect();
+                match seed.below(8) {
+                    0 => {
+                        let (start, length) = (offsets[0], (1 + seed.below(32)) * PAGE);
+                        let punch = Fallocate::Clear(Clearing::KeepLength);
+                        disk.vfs.fallocate(&disk.file, start, length, punch).await.unwrap();
+                        model.retain(|offset, _| !(start..start + length).contains(offset));
+                        offsets.clear();
+                    }
+                    // Another client ends the lease, so this is left for the second half.
+                    1 | 2 if generation > 40 => {
+                        disk.vfs.sync(&disk.file).await.unwrap();
+                        let offset = any_page();
+                        let pieces = vec![Tail { offset, bytes: page(offset, generation).into() }];
+                        let patch = Change::Patch { lin: disk.file.node().lin, pieces, mtime: None };
+                        other.execute_one("write", patch).await.unwrap();
+                        model.insert(offset, generation);
+                        disk.write_and_sync(offsets.clone(), generation).await;
+                    }
+                    1..=4 => disk.write(offsets.clone(), generation).await,
+                    _ => {
+                        let share = offsets.len().div_ceil(4);
+                        join_all(offsets.chunks(share).map(|part| disk.write_and_sync(part.to_vec(), generation)))
+                            .await;
+                    }
+                }
+                model.extend(offsets.into_iter().map(|offset| (offset, generation)));
+                assert_matches(&disk, &model, any_page(), 1).await;
+                let area = seed.below(8) * 100 * MIB;
+                assert_matches(&disk, &model, area, 32).await;
+                assert_matches(&disk, &model, area + 32 * PAGE, 32).await;
+            }
         });
     }
 }
