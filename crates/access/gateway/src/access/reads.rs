@@ -75,7 +75,9 @@ impl Access {
     /// Saves the `Vfs` from listing a file's extents again after the nodes have rewritten some.
     pub(super) async fn keep_extents(&self, file: &Stat) -> Result<()> {
         let node = file.node;
-        let read = self.read_state(node, Rows::OfInode, move |view| view.revision_before_rewrites(node.lin));
+        let read = self.read_state(node, Rows::OfInode, move |view| {
+            Ok(view.last_modification(node.lin)?.ok_or(types::OperationError::NoInode { lin: node.lin })?)
+        });
         self.vfs().keep_extents_with(file, Box::pin(read)).await
     }
 

@@ -122,12 +122,6 @@ impl View {
         Ok(tree::inode(&*self.rows, self.point, lin)?.row.allocation.map(|allocation| allocation.extents))
     }
 
-    /// Returns the revision of an inode's last change that was not a rewrite.
-    pub fn revision_before_rewrites(&self, lin: Lin) -> Result<Revision, Failure> {
-        let Stamped { revision, row } = tree::inode(&*self.rows, self.point, lin)?;
-        Ok(row.rewritten_from.unwrap_or(revision))
-    }
-
     /// Returns when a file was last read, accurate to an hour, or `None` if no client has reported a read.
     pub fn last_access(&self, lin: Lin) -> Result<Option<Timestamp>> {
         self.rows.row::<Accesses>(&lin)
