@@ -22,6 +22,7 @@ BACKUPS = 16
 DAYS = 4
 SPARSE_BYTES = 64 << 30
 SPARSE_AGE = 32
+NEVER_COLD_SECONDS = 3600
 REPLICAS = 3
 # Short ticks end the quarantine of freed blocks soon, and the conversion to shards is not rate limited.
 SETTINGS = "[sessions]\nlease_seconds = 30\n[blocks]\nrepair_mib_per_second = 10000\n"
@@ -108,12 +109,12 @@ class Repository:
 
 
 @contextmanager
-def new_image(mib, size=None):
+def new_image(mib, cold_seconds, size=None):
     """Yields an image with this much data, which is spread at random if it is smaller than `size` bytes."""
     size = size or mib * MIB
     offsets = sorted(random.Random(0).sample(range(0, size, MIB), mib))
     with tempfile.TemporaryDirectory(prefix="holdfast-nas-") as directory:
-        cluster = Cluster(Path(directory), SETTINGS)
+        cluster = Cluster(Path(directory), f"{SETTINGS}defragment_after_seconds = {cold_seconds}\n")
         with systems.running(cluster, file_audit=True), cluster.mounted(Path(directory) / "mount") as (mounted, _):
             yield Image(cluster, mounted, offsets, size)
 
@@ -139,7 +140,7 @@ def aging(arguments):
     with ExitStack() as stack:
         images = []
         for age in AGES:
-            images.append(image := stack.enter_context(new_image(arguments.size_mib)))
+            images.append(image := stack.enter_context(new_image(arguments.size_mib, arguments.cold_seconds)))
             writes, before = age * arguments.size_mib, image.device_bytes()
             image.overwrite(writes)
             yield figure(age, "meanwhile: KiB to the devices for each", (image.device_bytes() - before) / writes / 1024, 45)
@@ -158,7 +159,7 @@ def aging(arguments):
 
 
 def backups(arguments):
-    with new_image(arguments.size_mib) as image:
+    with new_image(arguments.size_mib, arguments.cold_seconds) as image:
         repository = Repository(image)
         repository.back_up()
         new = repository.restore()["requests"]
@@ -167,13 +168,21 @@ def backups(arguments):
             image.overwrite(writes)
             time.sleep(arguments.pause_seconds)
             uploaded += repository.back_up()
-        yield Figure(f"{BACKUPS} incremental backups, against the bytes written", uploaded / (BACKUPS * writes * PAGE), 4)
-        aged = repository.restore()["requests"]
-        yield Figure(f"requests to restore from them ({aged}), against a new image's ({new})", aged / new, 4)
+
+        def figures(title):
+            yield Figure(f"{title}: bytes uploaded, against those written", uploaded / (BACKUPS * writes * PAGE), 4)
+            aged = repository.restore()["requests"]
+            yield Figure(f"{title}: requests to restore ({aged}), against a new image's ({new})", aged / new, 4)
+
+        yield from figures(f"{BACKUPS} incremental backups")
+        time.sleep(arguments.idle_seconds)
+        uploaded += repository.back_up()
+        yield from figures("with one more after it was left alone")
 
 
 def daily(arguments):
-    with new_image(arguments.large_mib) as image:
+    # Each write has gone cold before its backup, as it would in a day.
+    with new_image(arguments.large_mib, cold_seconds=1) as image:
         repository = Repository(image)
         repository.back_up()
         uploads = []
@@ -185,7 +194,7 @@ def daily(arguments):
 
 
 def sparse(arguments):
-    with new_image(arguments.large_mib, SPARSE_BYTES) as image:
+    with new_image(arguments.large_mib, NEVER_COLD_SECONDS, SPARSE_BYTES) as image:
         image.overwrite(SPARSE_AGE * arguments.large_mib)
         time.sleep(arguments.pause_seconds)
         repository = Repository(image)
