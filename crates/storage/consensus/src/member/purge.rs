@@ -71,6 +71,9 @@ impl LogPurger {
             let can_reclaim = member.can_reclaim().unwrap_or(false);
             caches.iter().for_each(if can_reclaim { SnapshotCache::drop_unused } else { SnapshotCache::drop_idle });
             member.receiver.drop_idle();
+            if let Err(error) = member.merge_small_tables() {
+                warn!(%error, "cannot merge the small tables of the state store");
+            }
             can_reclaim
         })
         .await;
@@ -178,6 +181,15 @@ impl LogPurger {
 }
 
 impl LocalMember {
+    /// Merges the tables that frequent flushes have left, if the store is intact and the disk has room. Blocks.
+    fn merge_small_tables(&self) -> Result<(), StateError> {
+        if self.store.damage().is_none() && self.files.free_space(&self.options.dir)?.free > self.options.reserve_bytes
+        {
+            self.store.current().merge_small_tables()?;
+        }
+        Ok(())
+    }
+
     /// Returns whether the disk is down to the reserve, but has room for a flush. A damaged store is never compacted, and its
     /// repair needs the log. Blocks.
     fn can_reclaim(&self) -> Result<bool, StateError> {

@@ -275,6 +275,11 @@ impl Store {
         self.database.compact_deleted()
     }
 
+    /// Bounds the number of the store's files by its size. Blocks. The store must not be damaged.
+    pub fn merge_small_tables(&self) -> Result<()> {
+        self.database.merge_small_tables()
+    }
+
     /// Creates a durable checkpoint between two batches and returns its apply position. Files are hard-linked where
     /// possible, and [`Store::open`] can open the result.
     ///

@@ -7,9 +7,9 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType,
-    DBRawIterator, DEFAULT_COLUMN_FAMILY_NAME, ErrorKind, FlushOptions, Options, ReadOptions, Snapshot, WriteBatch,
-    WriteOptions, checkpoint::Checkpoint,
+    BlockBasedIndexType, BlockBasedOptions, BottommostLevelCompaction, Cache, ColumnFamily, ColumnFamilyDescriptor,
+    CompactOptions, DB, DBCompressionType, DBRawIterator, DEFAULT_COLUMN_FAMILY_NAME, ErrorKind, FlushOptions, Options,
+    ReadOptions, Snapshot, WriteBatch, WriteOptions, checkpoint::Checkpoint,
 };
 use self_cell::self_cell;
 use types::Lin;
@@ -46,6 +46,9 @@ const ENTRIES_PER_TOMBSTONE: u64 = 50;
 const SHORT_COMPACTION_BYTES: usize = 64 << 20;
 /// RocksDB's default, which is 25 tables.
 const USUAL_COMPACTION_BYTES: usize = 1600 << 20;
+/// A family's tables are merged once this many have left level 0, if they average less than [`SMALL_TABLE_BYTES`].
+const SMALL_TABLES_MAX: usize = 32;
+const SMALL_TABLE_BYTES: usize = 1 << 20;
 
 pub type Pair = (Vec<u8>, Vec<u8>);
 type BorrowedPair<'a> = (&'a [u8], &'a [u8]);
@@ -265,6 +268,22 @@ impl Database {
             limit(SHORT_COMPACTION_BYTES)?;
             self.db.compact_range_cf(self.family(family), None::<&[u8]>, None::<&[u8]>);
             limit(USUAL_COMPACTION_BYTES)?;
+        }
+        Ok(())
+    }
+
+    /// Merges the tables of each family that has many small ones. RocksDB only moves a table down if its keys overlap no other's,
+    /// so a family whose keys ascend, such as the audit log, would gain a file every few flushes for ever.
+    pub fn merge_small_tables(&self) -> Result<()> {
+        let tables = self.db.live_files().map_err(|cause| self.error("listing the tables", cause))?;
+        for family in Family::ALL {
+            let own = || tables.iter().filter(|table| table.column_family_name == family.name() && table.level > 0);
+            let (count, bytes) = (own().count(), own().map(|table| table.size).sum::<usize>());
+            if count >= SMALL_TABLES_MAX && bytes < count * SMALL_TABLE_BYTES {
+                let mut options = CompactOptions::default();
+                options.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
+                self.db.compact_range_cf_opt(self.family(family), None::<&[u8]>, None::<&[u8]>, &options);
+            }
         }
         Ok(())
     }
@@ -608,6 +627,23 @@ mod tests {
         drop(database);
         let _reopened = Database::open(dir.path()).unwrap();
         assert_eq!(file_sizes(dir.path(), "LOG").len(), LOG_FILES_MAX);
+    }
+
+    #[test]
+    fn family_with_ascending_keys_keeps_few_tables() {
+        let dir = tempfile::tempdir().unwrap();
+        let database = Database::open(dir.path()).unwrap();
+        let tables = || database.db.live_files().unwrap().iter().filter(|table| table.level > 0).count();
+        let mut rows = 0_usize;
+        while tables() < SMALL_TABLES_MAX {
+            assert!(rows < 1000, "RocksDB has kept {} tables by itself", tables());
+            database.put(Family::Audit, &rows.to_be_bytes(), &[1]).unwrap();
+            database.flush().unwrap();
+            database.db.wait_for_compact(&rocksdb::WaitForCompactOptions::default()).unwrap();
+            rows += 1;
+        }
+        database.merge_small_tables().unwrap();
+        assert_eq!((tables(), database.scan(Family::Audit, KeyRange::all()).count()), (1, rows));
     }
 
     #[test]
