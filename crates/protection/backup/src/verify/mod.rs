@@ -24,9 +24,10 @@ use control::job::Progress;
 use control::{StateError, Task, TaskRunner};
 use namespace::{StoreError, View};
 use repo::mirror::Damage;
+use repo::names::Name;
 use repo::{CommitKind, Corrupt, DamagedFiles, Interval, Inventory, ObjectNumber};
 use runtime::{Clock, Metrics};
-use types::{Site, SiteId, TargetId};
+use types::{Generation, Site, SiteId, TargetId};
 use wire::{Failure, v1};
 
 pub use self::blocks::{encode_block, extent_to_heal, find_lost_blocks};
@@ -191,7 +192,7 @@ impl Maintainer {
             let is_listed =
                 found.journals.tails.iter().any(|tail| tail.journal == last.journal && tail.number >= last.number);
             if !is_listed {
-                let name = repo::names::Name::Journal(last).to_string();
+                let name = Name::Journal(last).to_string();
                 let reason = "missing; started a new journal".to_owned();
                 found.metadata.push(Damage { name, reason, has_intact_copy: false, is_repaired: false });
             }
@@ -322,8 +323,7 @@ impl Maintainer {
             // A later time comes from a clock that was ahead.
             let latest_due = now.plus(record.period()).plus(namespace::TIME_SLACK);
             // After a move or an adoption, the results are those of another place or another history.
-            let is_outdated = record.watermark.is_some_and(|mark| mark.generation < site.generation)
-                && site.state.maintenance.is_none();
+            let is_outdated = record.watermark.is_some_and(|mark| Some(mark.generation) < head_generation(&site));
             if record.first_seen.is_none() {
                 Verification::update(&self.context, &site, |record| record.first_seen = Some(now)).await?;
             } else if is_outdated || record.next_run().is_some_and(|due| due <= now || due > latest_due) {
@@ -336,4 +336,10 @@ impl Maintainer {
         }
         Ok(())
     }
+}
+
+/// Returns the generation that a verification would find. That of the site is ahead of it until the move or adoption has committed.
+fn head_generation(site: &Site) -> Option<Generation> {
+    let Ok(Name::Commit { writer, .. }) = site.state.head.as_ref()?.name.parse::<Name>() else { return None };
+    Some(writer.generation)
 }

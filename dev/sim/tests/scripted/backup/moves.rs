@@ -129,6 +129,25 @@ fn backups_continue_in_a_seeded_bucket_and_the_old_kit_says_where() {
 }
 
 #[test]
+fn moved_site_is_verified_once_at_its_new_place() {
+    simulate(|| {
+        let f = Fixture::new();
+        f.back_up("file");
+        f.cli.ok("repo verify cloud --read-data");
+        f.copy();
+        let (name, bytes) = f.disk().into_iter().find(|(name, _)| name.starts_with("objects/")).unwrap();
+        f.bucket.replace(&name, Some(vec![0; bytes.len()].into()));
+        f.cli.ok(MOVE);
+        sleep(Duration::from_secs(10));
+        let report = f.cli.run_json("job wait verify-2").assert_code(0).last_row();
+        assert!(report["errors"] == 1 && report["unhealed"] == 0, "{report}");
+        assert!(f.cli.try_ok("job show verify-3").is_err());
+        f.cli.ok(NEW_KIT);
+        f.assert_restores("--kit DIR/new-kit");
+    });
+}
+
+#[test]
 fn copy_that_is_foreign_damaged_incomplete_or_diverged_is_refused() {
     simulate(|| {
         let f = Fixture::new();
