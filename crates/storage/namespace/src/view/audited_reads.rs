@@ -2,6 +2,7 @@
 //!
 //! An export that audits reads does so for its files, by whichever way they are read.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -10,6 +11,9 @@ use types::{Actor, Export, FileAccess, Lin};
 use super::View;
 use crate::error::{Failure, Result};
 use crate::storage::{ReadPoint, tree};
+
+/// The links and ancestors of a file that one read may look at.
+const STEPS_MAX: usize = 512;
 
 /// The directories of the exports that audit reads.
 #[derive(Clone)]
@@ -24,15 +28,35 @@ impl View {
         })
     }
 
-    /// Returns whether an inode has a name in an export that audits reads, in this view or in the head.
+    /// Returns whether an inode has a name in an export that audits reads, in this view or in the head. One with too many links
+    /// or ancestors to tell counts as having one.
     ///
     /// # Errors
     /// The store cannot be read.
     pub fn audits_reads_of(&self, lin: Lin) -> Result<bool, Failure> {
-        for &root in self.audited_roots()?.0.iter() {
-            let is_in_head = || Self { point: ReadPoint::Head, ..self.clone() }.is_beneath(lin, root);
-            if self.is_beneath(lin, root)? || (self.point != ReadPoint::Head && is_in_head()?) {
-                return Ok(true);
+        let AuditedRoots(roots) = self.audited_roots()?;
+        if roots.is_empty() {
+            return Ok(false);
+        }
+        let is_at = |point| self.may_be_beneath_any(point, lin, &roots);
+        Ok(roots.contains(&lin) || is_at(self.point)? || (self.point != ReadPoint::Head && is_at(ReadPoint::Head)?))
+    }
+
+    /// Returns `false` if [`STEPS_MAX`] steps show that an inode has no link beneath any of `roots`.
+    fn may_be_beneath_any(&self, point: ReadPoint, lin: Lin, roots: &[Lin]) -> Result<bool> {
+        let mut visited = BTreeSet::new();
+        let mut steps = 0;
+        for parent in tree::parents(&*self.rows, point, lin, false)? {
+            let mut next = Some(parent?);
+            while let Some(directory) = next {
+                steps += 1;
+                if steps > STEPS_MAX || roots.contains(&directory) {
+                    return Ok(true);
+                }
+                if !visited.insert(directory) {
+                    break;
+                }
+                next = tree::parent_of_directory(&*self.rows, point, directory)?;
             }
         }
         Ok(false)

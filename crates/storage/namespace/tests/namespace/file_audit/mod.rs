@@ -1,6 +1,7 @@
 //! The file audit, guarded changes, and what else depends on the origin of a request.
 
 mod events;
+mod reads;
 mod retention;
 
 use namespace::View;
