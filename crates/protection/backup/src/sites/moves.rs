@@ -343,7 +343,7 @@ impl Attempt<'_> {
         let inventory = inventory.map_err(|error| self.explain(error))?;
         // The dates of a copy say nothing about its contents.
         let dates = UploadDates::default();
-        let (mut damage, _) = Box::pin(inventory.repair_metadata("", metadata_budget, &dates)).await?;
+        let mut damage = Box::pin(inventory.repair_metadata("", metadata_budget, &dates)).await?.damage;
         damage.retain(|damage| !damage.has_intact_copy && !known.damaged_metadata.contains(&damage.to_string()));
         let mut lost = Box::pin(inventory.list_objects(&dates)).await.map_err(|error| self.explain(error))?.lost;
         lost.retain(|object, _| !known.lost.contains(object));

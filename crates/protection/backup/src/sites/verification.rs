@@ -147,7 +147,7 @@ pub struct Verification {
     /// The rewritten data objects that the last verification has left to later ones.
     #[serde(skip_serializing_if = "is_default")]
     pub unread_rewrites: usize,
-    /// The data objects that were overwritten with other content under Object Lock, until an administrator accepts that.
+    /// The objects that were overwritten with other content under Object Lock, until an administrator accepts that.
     #[serde(skip_serializing_if = "is_default")]
     pub overwritten_objects: usize,
     /// What is known about Object Lock.

@@ -12,7 +12,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use policy::Timetable;
 use repo::mirror::Damage;
-use repo::{Inventory, JournalFindings, ObjectNumber, ObjectRow, RepoError, Rewrite, UploadDates, Watermark};
+use repo::{Inventory, JournalFindings, MetadataRepair, ObjectNumber, ObjectRow, RepoError, Rewrite, UploadDates, Watermark};
 use wire::v1;
 
 use super::Target;
@@ -55,7 +55,7 @@ pub(super) struct Findings {
     pub watermark: Option<Watermark>,
     /// The rewritten data objects that the budget did not cover.
     pub unread_rewrites: usize,
-    /// The rewritten data objects that have turned out to be corrupt.
+    /// The rewritten objects that have turned out to be corrupt.
     pub overwritten: usize,
     /// The tiered blocks, after healing.
     pub tiered: Survey,
@@ -114,8 +114,8 @@ impl Scan<'_> {
         let allowance = if read == ReadData::NOTHING { 0 } else { METADATA_BUDGET };
         let dates = &Box::pin(self.inventory.upload_dates(record.watermark, self.target.checkpoint.time)).await?;
         let repair = self.inventory.repair_metadata(&record.metadata_cursor, budget.saturating_add(allowance), dates);
-        let (metadata, metadata_cursor) = Box::pin(repair).await?;
-        let mut found = Findings { metadata, metadata_cursor, pass: record.pass.clone(), ..Findings::default() };
+        let MetadataRepair { damage: metadata, cursor: metadata_cursor, overwritten } = Box::pin(repair).await?;
+        let mut found = Findings { metadata, metadata_cursor, overwritten, pass: record.pass.clone(), ..Findings::default() };
         Box::pin(self.objects(read, dates, &mut found)).await?;
         self.progress.begin("checking journals");
         // Journals have a budget of their own, because they expire long before a pass would reach them.
@@ -143,7 +143,7 @@ impl Scan<'_> {
         found.watermark =
             dates.watermark(&listing.rewritten, rewrites.len(), listing.last, self.target.checkpoint.time);
         found.unread_rewrites = listing.rewritten.len() - rewrites.len();
-        found.overwritten = rewrites.iter().filter(|rewrite| found.lost.contains_key(&rewrite.number)).count();
+        found.overwritten += rewrites.iter().filter(|rewrite| found.lost.contains_key(&rewrite.number)).count();
         let archived = pass.archived + found.counts.objects_archived;
         // Listings do not show all archive tiers, so only the end of a pass proves that fewer objects are archived.
         let earlier = next.map_or(0, |_| self.target.record.archived_objects);

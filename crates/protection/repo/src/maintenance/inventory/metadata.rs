@@ -23,8 +23,19 @@ struct Item {
     hash: Option<[u8; 32]>,
 }
 
+/// The result of [`Inventory::repair_metadata`].
+#[derive(Debug)]
+pub struct MetadataRepair {
+    /// The damage that was found.
+    pub damage: Vec<Damage>,
+    /// Where the next repair continues.
+    pub cursor: String,
+    /// The number of damaged copies of runs and states that the store dates after their commit.
+    pub overwritten: usize,
+}
+
 impl Inventory {
-    /// Repairs the metadata, and returns the damage found and the next cursor.
+    /// Repairs the metadata.
     ///
     /// Bootstrap, keys, owners and manifests are always read. Commits, runs and states are read if a listing shows that a
     /// copy is missing, truncated or rewritten, and otherwise in rotation: about `budget` bytes, starting after `cursor`.
@@ -33,19 +44,27 @@ impl Inventory {
         cursor: &str,
         mut budget: u64,
         dates: &UploadDates,
-    ) -> Result<(Vec<Damage>, String)> {
+    ) -> Result<MetadataRepair> {
         let verifier = Verifier::replacing(&self.shared);
         let mut cursor = cursor.to_owned();
         Box::pin(verifier.headers()).await?;
-        let Some(head) = &self.head else { return Ok((self.shared.damage.take(), cursor)) };
+        let Some(head) = &self.head else {
+            return Ok(MetadataRepair { damage: self.shared.damage.take(), cursor, overwritten: 0 });
+        };
         for manifest in head.manifests() {
             unless_damaged(verifier.hashed(manifest.name().to_string(), manifest.hash).await)?;
         }
         let mut sizes = Sizes::new();
         let mut rewritten = BTreeSet::new();
+        let mut rewritten_copies = BTreeSet::new();
         for prefix in [COMMITS_PREFIX, STATE_PREFIX, TABLES_PREFIX] {
             let copies = mirror::list_copies(&self.shared.site, prefix, None).await?;
-            rewritten.extend(copies.iter().filter_map(|copy| name_if_rewritten(copy, dates)));
+            for copy in &copies {
+                if let Some(name) = name_if_rewritten(copy, dates) {
+                    rewritten.insert(name);
+                    rewritten_copies.insert(copy.name.clone());
+                }
+            }
             sizes.extend(mirror::sizes(copies.into_iter()));
         }
         let mut items = items(head, &sizes);
@@ -69,7 +88,9 @@ impl Inventory {
         for item in large {
             verify(item).await?;
         }
-        Ok((self.shared.damage.take(), cursor))
+        let damage = self.shared.damage.take();
+        let overwritten = damage.iter().filter(|damage| rewritten_copies.contains(&damage.name)).count();
+        Ok(MetadataRepair { damage, cursor, overwritten })
     }
 }
 

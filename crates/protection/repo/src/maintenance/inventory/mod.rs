@@ -12,6 +12,7 @@ mod objects;
 pub use dates::{Rewrite, UploadDates, Watermark};
 pub use files::{DamagedFile, DamagedFiles};
 pub use journals::JournalFindings;
+pub use metadata::MetadataRepair;
 pub use objects::ObjectListing;
 
 use std::collections::{BTreeMap, BTreeSet};

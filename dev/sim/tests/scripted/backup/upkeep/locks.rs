@@ -168,6 +168,32 @@ fn objects_that_got_a_short_lock_between_two_checks_are_extended_before_it_ends(
     });
 }
 
+/// Cuts the last byte off the first object under `prefix`.
+fn assert_shorter_object_weakens_the_protection(prefix: &str) {
+    let fixture = Fixture::new();
+    fixture.bucket.set_default_lock(30);
+    back_up_until_locked_for(&fixture, "first", 30 * 24);
+    let name = fixture.names(prefix).pop_first().unwrap();
+    let bytes = fixture.bucket.objects().contents()[&name].clone();
+    sleep(Duration::from_secs(2));
+    fixture.bucket.replace(&name, bytes.slice(..bytes.len() - 1));
+    sleep(Duration::from_secs(2));
+    fixture.cli.exits(0, "repo verify cloud").assert_stdout("all healed");
+    assert_weakened(&fixture, "overwritten");
+    fixture.cli.all_ok(&[ACCEPT, "repo verify cloud"]);
+    assert_healthy(&fixture);
+}
+
+#[test]
+fn object_that_is_overwritten_with_another_size_weakens_the_protection() {
+    simulate(|| assert_shorter_object_weakens_the_protection("objects/"));
+}
+
+#[test]
+fn table_that_is_overwritten_weakens_the_protection() {
+    simulate(|| assert_shorter_object_weakens_the_protection("tables/"));
+}
+
 #[test]
 fn object_that_is_overwritten_under_object_lock_is_an_error_even_after_its_healing() {
     simulate(|| {
