@@ -26,6 +26,8 @@ const INSPECTION_INTERVAL: Duration = Duration::from_hours(8);
 /// How many seconds before the previous inspection an object may be dated although that has not seen it. A store dates an upload
 /// by its start, and its clock may differ by 15 minutes.
 const INSPECTION_OVERLAP_SECONDS: i64 = 3600;
+/// For how long the first extension of a generation may fail, other than by a refusal, before the protection has weakened.
+const FIRST_EXTENSION_GRACE: Duration = Duration::from_hours(24);
 
 /// What one extension guarantees, for the objects that it has covered and for those that have been written since.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -118,6 +120,9 @@ pub struct LockState {
     /// The strongest protection that the site has had since an administrator has last accepted a weaker one.
     accepted: Option<DefaultLock>,
     failure: Option<LockFailure>,
+    /// When the generation was first checked, until an extension is complete.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    first_checked: Option<Timestamp>,
 }
 
 impl LockState {
@@ -126,6 +131,7 @@ impl LockState {
     pub fn observe(&mut self, check: &LockCheck) {
         if self.generation != check.generation {
             self.generation = check.generation;
+            self.first_checked = Some(check.time);
             self.forget_extensions();
         }
         self.default = check.default;
@@ -179,7 +185,9 @@ impl LockState {
         let default = self.default.ok_or(Weakening::NoDefault)?;
         let is_refused = self.failure.as_ref().is_some_and(|failure| failure.is_refusal);
         let is_half_over = |known: Guarantee| known.until() < now.plus(known.period / 2);
-        if is_refused || self.complete.map_or(self.failure.is_some(), is_half_over) {
+        let is_failing =
+            self.failure.is_some() && self.first_checked.is_none_or(|time| time.plus(FIRST_EXTENSION_GRACE) <= now);
+        if is_refused || self.complete.map_or(is_failing, is_half_over) {
             return Err(Weakening::NotExtended);
         }
         Ok(DefaultLock { mode: self.complete.map_or(default.mode, |known| known.mode), ..default })
@@ -227,6 +235,7 @@ impl LockState {
             self.complete = Some(cursor.guarantee);
             self.running = None;
             self.failure = None;
+            self.first_checked = None;
         } else if cursor.since.is_none() {
             self.running = Some(cursor.clone());
         }
@@ -424,6 +433,15 @@ mod tests {
             state.set_failure(Some(LockFailure { reason: String::new(), is_refusal }));
             assert_eq!(state.weakening(day(110)), expected);
         }
+    }
+
+    #[test]
+    fn outage_after_a_move_weakens_the_protection_only_after_a_day() {
+        let mut state = after(&[LockCheck { generation: Generation(2), ..check(101, 90) }]);
+        state.set_failure(Some(LockFailure { reason: String::new(), is_refusal: false }));
+        assert_eq!([101, 102].map(|today| state.weakening(day(today))), [None, Some(Weakening::NotExtended)]);
+        state.set_failure(Some(LockFailure { reason: String::new(), is_refusal: true }));
+        assert_eq!(state.weakening(day(101)), Some(Weakening::NotExtended));
     }
 
     #[test]
