@@ -121,8 +121,8 @@ impl Accesses {
     }
 }
 
-/// Returns whether the reads of a path below `root` are audited. A file that is gone counts as the nearest directory above it,
-/// and one in a snapshot as the live file with its path.
+/// Returns whether the reads of a path below `root` are audited. A file in a snapshot counts as the live file with its path.
+/// One that is gone is audited, because it may have been a hard link into an export that audits reads.
 fn is_audited(view: &View, root: Lin, path: &[u8]) -> Result<bool, Failure> {
     let mut lin = root;
     let mut names = path_components(path);
@@ -133,7 +133,7 @@ fn is_audited(view: &View, root: Lin, path: &[u8]) -> Result<bool, Failure> {
         }
         match Name::new(name.to_vec()).map(|name| view.lookup(lin, &name)) {
             Ok(Ok(entry)) => lin = entry.lin,
-            Ok(Err(Failure::Rejected(_))) | Err(_) => break,
+            Ok(Err(Failure::Rejected(_))) | Err(_) => return Ok(true),
             Ok(Err(error)) => return Err(error),
         }
     }
@@ -341,6 +341,15 @@ mod tests {
         let read = |path| record(1, "pread_recv|ok", path);
         let lines = [open(1, "ok", "opened"), read("a/b"), read("a/b"), read("c:AFP_AfpInfo")];
         assert_eq!(accesses(&lines), ["read 192.0.2.1 a/b"]);
+    }
+
+    #[test]
+    fn read_of_a_name_that_is_gone_is_kept() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = namespace::Store::open(dir.path().join("state")).unwrap();
+        let view = store.view().unwrap();
+        assert!(!is_audited(&view, Lin::ROOT, b"").unwrap(), "the nearest directory is not audited");
+        assert!(is_audited(&view, Lin::ROOT, b"removed link").unwrap());
     }
 
     #[test]
