@@ -30,7 +30,7 @@ use control::{StateError, Supervisor, Task};
 use futures::FutureExt as _;
 use namespace::{Failure, StoreError, View};
 use runtime::Clock;
-use types::{Condition, PolicyId, PolicyTarget, RecordUpdate, Snapshot, SnapshotId, SnapshotState, TargetId};
+use types::{Condition, PolicyTarget, RecordUpdate, Snapshot, SnapshotId, SnapshotState, TargetId};
 
 use self::writer::Writer;
 use crate::{Activity, BackupContext, Maintainer};
@@ -90,21 +90,21 @@ pub(crate) fn active_policies(view: &View) -> Result<Vec<PolicyTarget>, StoreErr
     Ok(active)
 }
 
-/// Returns the policies whose journal cannot go on without a backup, because their base was released before the journal
+/// Returns the targets whose journal cannot go on without a backup, because their base was released before the journal
 /// had a snapshot of its own (docs/protocols/protection-backups.md#base-snapshot). Each comes with the ID of that base.
 /// So do those that a recovery or a promotion has left without a base, with the ID 0.
-pub(crate) fn stranded_policies(view: &View) -> Result<Vec<(PolicyId, SnapshotId)>, Failure> {
+pub(crate) fn stranded_targets(view: &View) -> Result<Vec<(TargetId, SnapshotId)>, Failure> {
     let mut stranded = Vec::new();
     for policy in active_policies(view)? {
         if awaits_first_base(view, &policy)? {
-            stranded.push((policy.id, SnapshotId(0)));
+            stranded.push((policy.target_id(), SnapshotId(0)));
         }
         let Some(released) = policy.target.released.filter(|_| policy.spec.continuous.is_some()) else { continue };
         let journal = Journal::of(view, policy.target_id())?;
         let is_prepared = journal.prepared.as_ref().is_some_and(|next| next.position.anchor == released.snapshot);
         if !is_prepared && journal.resumable(view, &policy).is_none() && !view.site(policy.target.site)?.is_read_only()
         {
-            stranded.push((policy.id, released.snapshot));
+            stranded.push((policy.target_id(), released.snapshot));
         }
     }
     Ok(stranded)

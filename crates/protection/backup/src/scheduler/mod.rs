@@ -15,12 +15,12 @@ use policy::schedule::{self, Timing};
 use runtime::{Clock, Metrics};
 use tokio::time::Instant;
 use types::{
-    Circumstances, Health, NodeId, Operation, Retention, Schedule, ScheduleId, ScheduleOperation, ScheduledRun,
-    ScheduledTask, TargetId, Timestamp,
+    Circumstances, Health, JobPhase, NodeId, Operation, Retention, Schedule, ScheduleId, ScheduleOperation,
+    ScheduledRun, ScheduledTask, TargetId, Timestamp,
 };
 
 pub use self::status::ScheduleStatus;
-use crate::continuous::stranded_policies;
+use crate::continuous::stranded_targets;
 use crate::metrics::{Definition, Gauges};
 
 /// A result whose error is a [`StateError`], unless it names another.
@@ -149,12 +149,19 @@ impl Scheduler {
 /// Returns when to start the backups without which journals cannot go on.
 fn journal_restarts(view: &View, now: Timestamp) -> Result<BTreeMap<ScheduleId, Timestamp>> {
     let mut restarts = BTreeMap::new();
-    for (policy, base) in stranded_policies(view)? {
-        let mut attempted = None;
+    for (TargetId { policy, site: stranded }, base) in stranded_targets(view)? {
+        let mut attempts = Vec::new();
         for site in view.policy(policy)?.spec.sites {
-            let attempt = view.last_job(TargetId { policy, site }, |job| job.snapshot > base)?;
-            attempted = attempted.max(attempt.map(|job| job.finished.unwrap_or(now)));
+            attempts.extend(view.last_job(TargetId { policy, site }, |job| job.snapshot > base)?);
         }
+        // A run goes to all sites. Repeating it for one that fails would make retention expire the history at the others.
+        let failed = attempts.iter().find(|job| job.site == stranded && matches!(job.phase, JobPhase::Failed(_)));
+        let has_succeeded_since =
+            |run| attempts.iter().any(|job| job.run() >= run && matches!(job.phase, JobPhase::Succeeded(_)));
+        if failed.is_some_and(|job| has_succeeded_since(job.run())) {
+            continue;
+        }
+        let attempted = attempts.iter().map(|job| job.finished.unwrap_or(now)).max();
         restarts.insert(policy.into(), attempted.map_or(now, |time| time.plus(RESTART_PAUSE)));
     }
     Ok(restarts)

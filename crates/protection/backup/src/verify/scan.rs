@@ -12,7 +12,9 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use policy::Timetable;
 use repo::mirror::Damage;
-use repo::{Inventory, JournalFindings, MetadataRepair, ObjectNumber, ObjectRow, RepoError, Rewrite, UploadDates, Watermark};
+use repo::{
+    Inventory, JournalFindings, MetadataRepair, ObjectNumber, ObjectRow, RepoError, Rewrite, UploadDates, Watermark,
+};
 use wire::v1;
 
 use super::Target;
@@ -115,7 +117,8 @@ impl Scan<'_> {
         let dates = &Box::pin(self.inventory.upload_dates(record.watermark, self.target.checkpoint.time)).await?;
         let repair = self.inventory.repair_metadata(&record.metadata_cursor, budget.saturating_add(allowance), dates);
         let MetadataRepair { damage: metadata, cursor: metadata_cursor, overwritten } = Box::pin(repair).await?;
-        let mut found = Findings { metadata, metadata_cursor, overwritten, pass: record.pass.clone(), ..Findings::default() };
+        let mut found =
+            Findings { metadata, metadata_cursor, overwritten, pass: record.pass.clone(), ..Findings::default() };
         Box::pin(self.objects(read, dates, &mut found)).await?;
         self.progress.begin("checking journals");
         // Journals have a budget of their own, because they expire long before a pass would reach them.

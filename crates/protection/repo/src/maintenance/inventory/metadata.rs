@@ -39,12 +39,7 @@ impl Inventory {
     ///
     /// Bootstrap, keys, owners and manifests are always read. Commits, runs and states are read if a listing shows that a
     /// copy is missing, truncated or rewritten, and otherwise in rotation: about `budget` bytes, starting after `cursor`.
-    pub async fn repair_metadata(
-        &self,
-        cursor: &str,
-        mut budget: u64,
-        dates: &UploadDates,
-    ) -> Result<MetadataRepair> {
+    pub async fn repair_metadata(&self, cursor: &str, mut budget: u64, dates: &UploadDates) -> Result<MetadataRepair> {
         let verifier = Verifier::replacing(&self.shared);
         let mut cursor = cursor.to_owned();
         Box::pin(verifier.headers()).await?;

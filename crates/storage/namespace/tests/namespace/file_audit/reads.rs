@@ -13,7 +13,8 @@ fn read_of_a_file_with_too_many_links_to_follow_is_recorded_at_a_bounded_cost() 
     fixture.run(RecordUpdate::default().put("books", &export, Condition::Any).into()).unwrap();
     let ledger = fixture.file(root, "ledger");
     let lin = fixture.file(Lin::ROOT, "other");
-    let is_recorded = |fixture: &Fixture, lin| fixture.view().audited_read(&actor(ALICE), lin, false).unwrap().is_some();
+    let is_recorded =
+        |fixture: &Fixture, lin| fixture.view().audited_read(&actor(ALICE), lin, false).unwrap().is_some();
     assert!(is_recorded(&fixture, ledger) && !is_recorded(&fixture, lin));
 
     for number in 0..1500 {

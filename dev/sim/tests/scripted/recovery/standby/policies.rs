@@ -1,9 +1,14 @@
 //! Which policies a promoted or recovered cluster has, and which of them go on.
 
+use std::time::Duration;
+
 use sim::cluster::patient::wait_for;
-use sim::cluster::{Cli, Cluster, simulate};
+use sim::cluster::{Cli, Cluster, simulate, sleep};
+use site::Operation;
 
 use super::{DEADLINE, FOLLOW, start_primary, wait_until_protected};
+use crate::backup::bucket::{Refusal, Request};
+use crate::support::write_random;
 
 const KIT: &str = "--kit DIR/kit --credentials-file DIR/credentials";
 
@@ -70,5 +75,39 @@ fn recovery_continues_a_continuous_policy_that_needs_a_full_backup() {
         let recovered = recovered_site.cli(1).in_dir(primary.dir());
         recovered.exits(0, &format!("cluster recover {KIT}")).assert_stderr("\"p\" is a full one");
         assert_protects(&recovered);
+    });
+}
+
+#[test]
+fn site_that_fails_after_a_recovery_causes_no_further_backups_at_the_other() {
+    fn is_upload(request: &Request) -> bool {
+        request.operation == Operation::Put && request.name.starts_with("objects/")
+    }
+
+    simulate(|| {
+        let (mut primary_site, primary, bucket) = start_primary();
+        std::fs::create_dir(primary.dir().join("spare")).unwrap();
+        primary.all_ok(&[
+            "site add spare file://DIR/spare --passphrase-file DIR/passphrase",
+            "repo kit spare --passphrase-file DIR/passphrase --output DIR/spare-kit",
+            "policy update p --site cloud --site spare --copies 2",
+            "backup run p",
+        ]);
+        write_random(&primary_site.path("new"), 700_000);
+        primary_site.node(1).kill().unwrap();
+        let recovered_site = Cluster::formed(1).unwrap();
+        let recovered = recovered_site.cli(1).in_dir(primary.dir());
+        recovered.all_ok(&["cluster recover --kit DIR/spare-kit", "fs put DIR/new /data/new"]);
+
+        bucket.take_requests();
+        bucket.refuse(|request| is_upload(request).then_some(Refusal::Denied));
+        recovered.ok(&format!("site adopt cloud {KIT}"));
+        let is_tried = || bucket.take_requests().iter().any(is_upload).then_some(()).ok_or("no upload");
+        wait_for("the full backup", Duration::from_mins(12), is_tried).unwrap();
+        sleep(Duration::from_mins(1));
+        let backups = || recovered.rows("backup list --site spare").len();
+        let before = backups();
+        sleep(Duration::from_mins(11));
+        assert_eq!(backups(), before);
     });
 }
