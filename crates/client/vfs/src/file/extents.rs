@@ -58,11 +58,17 @@ struct FileMap {
     version: Version,
     /// The version from which it has advanced. Readers that know only an earlier version than `version` can use it too.
     oldest: Version,
+    /// When it was begun. It has all of this client's later writes.
+    begun: Option<Stamp>,
     spans: BTreeMap<u64, Span>,
     bytes: usize,
 }
 
 impl FileMap {
+    fn is_usable(&self, version: Version) -> bool {
+        self.serves(version) && self.bytes < MAP_BYTES_MAX
+    }
+
     fn serves(&self, version: Version) -> bool {
         version.is_at_least(self.oldest) && self.version.is_at_least(version)
     }
@@ -102,6 +108,15 @@ impl FileMap {
 
     fn assign_extents(&mut self, extents: &[FileExtent]) {
         extents.iter().for_each(|extent| self.assign(extent.offset(), Span::Data(extent.clone())));
+    }
+
+    /// Records the extents of `range` only where nothing is known.
+    fn fill_gaps(&mut self, range: Range<u64>, extents: &[FileExtent]) {
+        let known: Vec<_> = self.overlapping(range.clone()).map(|(start, span)| (start, span.clone())).collect();
+        self.assign(range.start, Span::Hole { end: range.end });
+        let within: Vec<_> = extents.iter().filter_map(|extent| extent.clip(range.start, range.end)).collect();
+        self.assign_extents(&within);
+        known.into_iter().for_each(|(start, span)| self.assign(start, span));
     }
 
     /// Appends the extents within `range` to `parts`, up to the first unknown byte. Returns where that is.
@@ -172,14 +187,20 @@ impl ExtentCache {
         file.map_or(range.start, |file| file.collect(range, parts))
     }
 
-    /// Caches all extents in `range`, unless the file has been written since they were requested at `sent`.
+    /// Caches all extents in `range`, which were requested at `sent`. If the file has been written since, they only fill the gaps of
+    /// a map that has those writes. A file that is written all the time would otherwise be listed for every read.
     pub fn learn(&self, node: Node, version: Version, range: Range<u64>, extents: &[FileExtent], sent: Option<Stamp>) {
         let mut files = self.files.lock();
-        if sent.is_some_and(|sent| self.invalidations.is_unchanged(node.lin, sent)) {
-            update(&mut files, node, version, |map| {
+        let Some(sent) = sent else { return };
+        let has_later_writes =
+            |map: &FileMap| map.is_usable(version) && map.begun.is_some_and(|begun| !sent.precedes(begun));
+        if self.invalidations.is_unchanged(node.lin, sent) {
+            self.update(&mut files, node, version, |map| {
                 map.assign(range.start, Span::Hole { end: range.end });
                 map.assign_extents(extents);
             });
+        } else if files.peek(&node).is_some_and(has_later_writes) {
+            self.update(&mut files, node, version, |map| map.fill_gaps(range, extents));
         }
     }
 
@@ -200,7 +221,7 @@ impl ExtentCache {
     pub fn write(&self, lin: Lin, version: Version, extents: &[FileExtent]) {
         let mut files = self.files.lock();
         self.invalidations.invalidate(lin);
-        update(&mut files, Node::head(lin), version, |map| map.assign_extents(extents));
+        self.update(&mut files, Node::head(lin), version, |map| map.assign_extents(extents));
     }
 
     /// Records that a file has reached `version` by a write of `extents`. Its bytes had not changed since `previous`.
@@ -213,7 +234,7 @@ impl ExtentCache {
             return;
         }
         raise(&mut files, node, previous, version);
-        update(&mut files, node, version, |map| map.assign_extents(extents));
+        self.update(&mut files, node, version, |map| map.assign_extents(extents));
     }
 
     /// Records that a file's bytes are the same in `version` as in `previous`.
@@ -225,7 +246,16 @@ impl ExtentCache {
     pub fn clear(&self, lin: Lin, version: Version) {
         let mut files = self.files.lock();
         self.invalidations.invalidate(lin);
-        update(&mut files, Node::head(lin), version, |map| map.assign(0, Span::Hole { end: u64::MAX }));
+        self.update(&mut files, Node::head(lin), version, |map| map.assign(0, Span::Hole { end: u64::MAX }));
+    }
+
+    fn update(&self, files: &mut Maps, node: Node, version: Version, change: impl FnOnce(&mut FileMap)) {
+        let usable = files.remove(&node).map(|(_, file)| file).filter(|file| file.is_usable(version));
+        let begin =
+            || FileMap { version, oldest: version, begun: Some(self.invalidations.advance()), ..FileMap::default() };
+        let mut map = usable.unwrap_or_else(begin);
+        change(&mut map);
+        files.insert(node, map);
     }
 
     pub fn remove(&self, node: Node) {
@@ -243,14 +273,6 @@ fn raise(files: &mut Maps, node: Node, previous: Version, version: Version) {
     {
         files.insert(node, FileMap { version, ..map });
     }
-}
-
-fn update(files: &mut Maps, node: Node, version: Version, change: impl FnOnce(&mut FileMap)) {
-    let cached = files.remove(&node).map(|(_, file)| file);
-    let usable = cached.filter(|file| file.serves(version) && file.bytes < MAP_BYTES_MAX);
-    let mut map = usable.unwrap_or_else(|| FileMap { version, oldest: version, ..FileMap::default() });
-    change(&mut map);
-    files.insert(node, map);
 }
 
 #[cfg(test)]
@@ -283,5 +305,24 @@ mod tests {
             }
             prop_assert_eq!(actual, expected);
         }
+    }
+
+    #[tokio::test]
+    async fn page_that_a_write_has_overtaken_fills_only_the_gaps_of_an_older_map() {
+        let cache = ExtentCache::new(&Clock::real());
+        let (node, version) = (Node::head(Lin(2)), Version::default());
+        let tail = |offset, text: &'static str| FileExtent::Tail(Tail { offset, bytes: text.into() });
+        cache.write(node.lin, version, &[tail(0, "a")]);
+        let sent = Some(cache.stamp());
+        cache.write(node.lin, version, &[tail(2, "X")]);
+        cache.learn(node, version, 0..10, &[tail(0, "abcd")], sent);
+        let mut parts = Vec::new();
+        assert_eq!(cache.collect(node, version, 0..10, &mut parts), 10);
+        assert_eq!(parts, [tail(0, "a"), tail(1, "b"), tail(2, "X"), tail(3, "d")]);
+
+        cache.remove(node);
+        cache.write(node.lin, version, &[tail(0, "Y")]);
+        cache.learn(node, version, 0..10, &[tail(0, "abcd")], sent);
+        assert_eq!(cache.collect(node, version, 0..10, &mut Vec::new()), 1, "this map lacks the write of X");
     }
 }

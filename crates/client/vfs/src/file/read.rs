@@ -318,8 +318,9 @@ impl Vfs {
 
     /// Fetches and caches the page of extents that starts at `offset`. Returns them, and where the page ends.
     async fn fetch_extents(&self, stat: &Stat, offset: u64) -> Result<(Vec<FileExtent>, u64)> {
+        // The page has what was logged before this, and the cache notices what is logged later.
+        let stamp = Some(self.extents.stamp());
         self.drain_changes_to(stat.node.lin).await?;
-        let stamp = self.stamp_extents(stat.node.lin);
         let page = self.client.extent_map(stat.node.lin, offset, stat.node.snapshot()).await?;
         let end = page.next_offset.filter(|next| *next > offset).unwrap_or(u64::MAX);
         self.extents.learn(stat.node, stat.version, offset..end, &page.extents, stamp);
