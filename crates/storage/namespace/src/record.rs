@@ -1,7 +1,7 @@
 //! Conditional updates of replicated records.
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use types::{Condition, ConditionFault, OperationError, Record, RecordUpdate, RecordWrite};
 
 use crate::error::{Failure, Result};
@@ -11,14 +11,10 @@ use crate::schema::tables::Records;
 use crate::schema::validate::check_record_name;
 use crate::storage::{Read as _, Rows, Transaction};
 
-/// The part of the cluster's format level that the state machine needs.
-#[derive(Serialize, Deserialize)]
+/// The part that the state machine needs of a record which `cluster::format_level` declares.
+#[derive(Deserialize)]
 struct FormatLevel {
     level: u32,
-}
-
-impl Record for FormatLevel {
-    const KIND: &'static str = "format level";
 }
 
 impl Transaction<'_> {
@@ -27,7 +23,9 @@ impl Transaction<'_> {
         if let Some(known) = self.has_level_4 {
             return Ok(known);
         }
-        let has_level_4 = get::<FormatLevel>(self, "cluster")?.is_none_or(|record| record.level >= 4);
+        let row = self.row::<Records>(&RecordKey { kind: "format level".to_owned(), name: "cluster".to_owned() })?;
+        let record = row.and_then(|row| serde_json::from_slice::<FormatLevel>(&row.value).ok());
+        let has_level_4 = record.is_none_or(|record| record.level >= 4);
         Ok(*self.has_level_4.insert(has_level_4))
     }
 }
