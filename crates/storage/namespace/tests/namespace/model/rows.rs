@@ -29,7 +29,9 @@ impl Model {
                 (Family::AuditClass, _) => (rows.clamp(1, 2), "the counters of admins and nodes"),
                 (Family::Record, _) => {
                     let count = |kind| view.raw_records(kind, "").count() as u64;
-                    (count("closed session") + count("ended log"), "the last closed sessions and their logs")
+                    // The leader's defragmenter deletes the records of regions, also those of deleted files.
+                    let left = count("closed session") + count("ended log") + count("fragmented region");
+                    (left, "the last closed sessions, their logs, and the regions to examine")
                 }
                 (Family::Cooldown, _) => (self.leases.cooldowns.len() as u64, "the cooldowns that were not ended"),
                 (Family::Name, Some((_, rows, why))) => (rows + self.audit.repeatable(), *why),
