@@ -86,7 +86,9 @@ impl Transaction<'_> {
         }
         let accessor = Accessor { session: self.caller, root: subject.map(|subject| subject.root) };
         self.check_targets(accessor, modified_by(change), false)?;
-        if let Change::Rename(rename) = change {
+        if let Change::Rename(rename) = change
+            && self.has_level_4()?
+        {
             self.check_departures(accessor, rename)?;
         }
         let read = match *change {

@@ -13,12 +13,16 @@ pub fn check_expected(tx: &mut Transaction<'_>, expected: &[Expected]) -> Result
     expected.iter().try_for_each(|condition| check(tx, condition))
 }
 
-fn check(tx: &Transaction<'_>, condition: &Expected) -> Result<(), Failure> {
+fn check(tx: &mut Transaction<'_>, condition: &Expected) -> Result<(), Failure> {
     let (lin, holds) = match condition {
         Expected::Revision { lin, revision } => {
+            let has_level_4 = tx.has_level_4()?;
             let inode = version::<Inodes>(tx, ReadPoint::Head, lin)?;
-            // Rewrites since then are no conflict.
-            let unchanged = inode.map(|inode| inode.row.rewritten_from.unwrap_or(inode.revision)..=inode.revision);
+            // Rewrites since then are no conflict, except in the log of release 0.4.0.
+            let unchanged = inode.map(|inode| {
+                let first = inode.row.rewritten_from.filter(|_| has_level_4).unwrap_or(inode.revision);
+                first..=inode.revision
+            });
             (*lin, unchanged.is_some_and(|unchanged| unchanged.contains(revision)))
         }
         Expected::Entry { parent, name, lin } => {

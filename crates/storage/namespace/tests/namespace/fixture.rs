@@ -330,6 +330,13 @@ pub fn count_freed(fixture: &Fixture) -> usize {
     fixture.view().freed(NodeId(1), None, usize::MAX).unwrap().len()
 }
 
+pub fn set_level(fixture: &mut Fixture, level: u32) {
+    let (kind, name) = ("format level".to_owned(), "cluster".to_owned());
+    let value = Some(Bytes::from(format!(r#"{{"level":{level}}}"#)));
+    let writes = vec![types::RecordWrite { kind, name, condition: types::Condition::Any, value }];
+    fixture.run(types::RecordUpdate { writes, audit: None }.into()).unwrap();
+}
+
 pub fn resize(fixture: &mut Fixture, lin: Lin, size: u64) {
     let changes = AttributeChanges { size: Some(size), ..AttributeChanges::default() };
     fixture.change(Change::SetAttributes { lin, changes }).unwrap();

@@ -2,11 +2,9 @@
 
 use bytes::Bytes;
 use namespace::View;
-use types::{
-    Change, Clearing, CloneRange, Condition, Content, Lin, Outcome, RecordUpdate, RecordWrite, Revision, Rewrite, Tail,
-};
+use types::{Change, Clearing, CloneRange, Content, Lin, Outcome, Revision, Rewrite, Tail};
 
-use crate::fixture::{Fixture, attributes, extent, resize};
+use crate::fixture::{Fixture, attributes, extent, resize, set_level};
 
 const MIB: u64 = 1 << 20;
 const TIB: u64 = 1 << 40;
@@ -18,13 +16,6 @@ fn counted(view: &View, lin: Lin) -> (u64, Option<u64>) {
 
 fn patch(lin: Lin, offset: u64, length: usize) -> Change {
     Change::Patch { lin, pieces: vec![Tail { offset, bytes: vec![1; length].into() }], mtime: None }
-}
-
-fn set_level(fixture: &mut Fixture, level: u32) {
-    let value = Some(Bytes::from(format!(r#"{{"level":{level}}}"#)));
-    let write =
-        RecordWrite { kind: "format level".to_owned(), name: "cluster".to_owned(), condition: Condition::Any, value };
-    fixture.run(RecordUpdate { writes: vec![write], audit: None }.into()).unwrap();
 }
 
 #[test]

@@ -6,7 +6,7 @@ use types::{
     SessionId, Tail,
 };
 
-use crate::fixture::{Fixture, extent, resize};
+use crate::fixture::{Fixture, extent, resize, set_level};
 
 const MIB: u64 = 1 << 20;
 
@@ -93,6 +93,9 @@ fn rewrite_is_no_conflict_for_a_guarded_change() {
     assert!(fixture.view().is_unmodified_since(lin, revision).unwrap());
     let change = Change::SetAttributes { lin, changes: AttributeChanges { mode: Some(0o600), ..Default::default() } };
     let guarded = Operation::Guarded(Guarded { expected: vec![Expected::Revision { lin, revision }], change }.into());
+    set_level(&mut fixture, 3);
+    fixture.run(guarded.clone()).expect_err("release 0.4.0 rejected it");
+    set_level(&mut fixture, 4);
     fixture.run(guarded.clone()).unwrap();
     fixture.run(guarded).unwrap_err();
 }

@@ -7,7 +7,7 @@ use types::{
     Outcome, QuotaOperation, RecordUpdate, RenameMode, Request, RequestKey, SessionId, Subject,
 };
 
-use crate::fixture::{Fixture, OperationResult, attributes, create, iterator_seeks, name, request};
+use crate::fixture::{Fixture, OperationResult, attributes, create, iterator_seeks, name, request, set_level};
 
 /// The owner of the fixture's inodes.
 const OWNER: Credentials = Credentials { uid: 1, gid: 2, groups: Vec::new() };
@@ -221,6 +221,21 @@ fn move_out_of_an_export_recalls_the_leases_below_for_a_limited_time() {
     assert_eq!(move_out(&mut fixture), rejection);
     move_out(&mut fixture).expect("the holder has had five seconds");
     fixture.check();
+}
+
+#[test]
+fn move_out_of_an_export_does_not_wait_in_the_log_of_level_3() {
+    let (mut fixture, session) = Fixture::with_pool();
+    let root = fixture.directory(Lin::ROOT, "export");
+    let moved = fixture.directory(root, "moved");
+    let leased = fixture.directory(moved, "leased");
+    let client = subject(root, Credentials::ROOT);
+    let acquire = Change::AcquireLeases { directories: vec![leased], mode: LeaseMode::Exclusive };
+    assert_eq!(logged(&mut fixture, session, Some(&client), acquire), Ok(Outcome::Leases(vec![leased])));
+    let move_out = |fixture: &mut Fixture| fixture.rename((root, "moved"), (Lin::ROOT, "moved"), RenameMode::Replace);
+    assert!(is_leased(&move_out(&mut fixture)));
+    set_level(&mut fixture, 3);
+    move_out(&mut fixture).expect("release 0.4.0 acknowledged it");
 }
 
 #[test]
