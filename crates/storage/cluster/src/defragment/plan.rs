@@ -118,8 +118,8 @@ impl<'a> Planner<'a> {
 
     fn may_merge(&self, extent: &FileExtent) -> bool {
         let may_move = |block: BlockId| {
-            !self.survey.fixed.contains(&block)
-                && (matches!(self.effort, Effort::Requested) || !self.survey.shared.contains(&block))
+            let is_cloned = self.survey.shared.contains(&block) && !self.survey.repeated.contains(&block);
+            !self.survey.fixed.contains(&block) && (matches!(self.effort, Effort::Requested) || !is_cloned)
         };
         length_of(extent) < CHUNK_LENGTH_MIN as u64
             && !self.chosen.contains(&extent.offset())
@@ -253,6 +253,14 @@ mod tests {
         let fixed = Survey { fixed: blocks(), ..windows(&[50], 1000) };
         assert!(when_cold(&shared).is_empty() && moved(&fixed, Effort::Requested).is_empty());
         assert_eq!(moved(&shared, Effort::Requested), [0]);
+    }
+
+    #[test]
+    fn remnants_of_a_block_that_one_file_repeats_are_merged_but_it_is_not_replaced() {
+        let blocks = || (0..50).map(|index| id(index * 1000)).collect();
+        assert_eq!(when_cold(&Survey { shared: blocks(), repeated: blocks(), ..windows(&[50], 1000) }), [0]);
+        let remnant = survey(vec![extent(0, 0..1000, 1, 400_000)]);
+        assert!(when_cold(&Survey { shared: [id(1)].into(), repeated: [id(1)].into(), ..remnant }).is_empty());
     }
 
     #[test]

@@ -23,6 +23,8 @@ pub struct Survey {
     pub fixed: BTreeSet<BlockId>,
     /// The blocks that clones use too.
     pub shared: BTreeSet<BlockId>,
+    /// Those of them that no other file uses. A recovery shares all equal blocks, such as those of zeros.
+    pub repeated: BTreeSet<BlockId>,
     /// The bytes of the file that may be rewritten.
     pub budget: u64,
 }
@@ -47,6 +49,9 @@ impl Survey {
                 survey.fixed.insert(block);
             } else if view.is_used_beyond(block, lin, &region)? {
                 survey.shared.insert(block);
+                if !view.is_used_beyond(block, lin, &(0..u64::MAX))? {
+                    survey.repeated.insert(block);
+                }
             }
         }
         Ok(Some(Self { extents, ..survey }))
