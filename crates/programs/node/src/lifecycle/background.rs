@@ -80,7 +80,8 @@ fn spawn_defragmenter(runner: &TaskRunner, member: &Member) -> Rewriter {
     let Member { state, files, platform, .. } = member;
     let (reader, writer) = (files.reader.clone(), files.writer.clone());
     let rewriter = Rewriter::new(state.clone(), reader, writer, files.metadata_space.clone(), &platform.metrics);
-    runner.spawn("defragmenter", Defragmenter::new(rewriter.clone(), member.pace.subscribe()));
+    let task = Defragmenter::new(rewriter.clone(), member.pace.subscribe());
+    runner.spawn("defragmenter", OnceChecked { guard: files.revert_guard.clone(), task });
     rewriter
 }
 

@@ -319,11 +319,11 @@ impl Task for RevertGuard {
     }
 }
 
-/// Runs a task that deletes blocks only once the open volumes have been compared with the metadata.
+/// Runs a task that deletes or stores blocks only once the open volumes have been compared with the metadata.
 pub struct OnceChecked<T> {
     /// The node's guard.
     pub guard: RevertGuard,
-    /// The collector to run.
+    /// The task to run.
     pub task: T,
 }
 
