@@ -79,8 +79,9 @@ fn spawn_metadata_scrub(runner: &TaskRunner, daemon: &Daemon, member: &Member) {
 fn spawn_defragmenter(runner: &TaskRunner, member: &Member) -> Rewriter {
     let Member { state, files, platform, .. } = member;
     let (reader, writer) = (files.reader.clone(), files.writer.clone());
-    let rewriter = Rewriter::new(state.clone(), reader, writer, files.metadata_space.clone(), &platform.metrics);
-    let task = Defragmenter::new(rewriter.clone(), member.pace.subscribe());
+    let (space, pace) = (files.metadata_space.clone(), member.pace.subscribe());
+    let rewriter = Rewriter::new(state.clone(), reader, writer, space, pace, &platform.metrics);
+    let task = Defragmenter::new(rewriter.clone());
     runner.spawn("defragmenter", OnceChecked { guard: files.revert_guard.clone(), task });
     rewriter
 }

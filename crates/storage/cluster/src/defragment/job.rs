@@ -6,11 +6,11 @@ use control::job::{JobError, JobKind, Progress};
 use control::optional;
 use namespace::{Region, View};
 use serde::{Deserialize, Serialize};
-use types::{Action, BlockId, FileExtent, FileKind, Lin, Name, Revision, SnapshotState};
+use types::{Action, BlockId, FileExtent, FileKind, Lin, Name, Revision, SessionId, SnapshotState};
 use wire::Failure;
 use wire::v1::DefragmentReport;
 
-use super::batch::{Batch, in_block, length_of};
+use super::batch::{Batch, Moves, in_block, length_of};
 use super::plan::{Effort, plan};
 use super::rewriter::Rewriter;
 use super::survey::Survey;
@@ -89,25 +89,52 @@ impl Defragment {
     }
 
     async fn execute(&self, batch: Batch, rewriter: &Rewriter, report: &mut DefragmentReport) -> Result<()> {
-        report.rewritten_bytes += batch.bytes;
-        report.extents_after += batch.files.iter().map(|file| file.merged_count() as u64).sum::<u64>();
         if self.dry_run || batch.files.is_empty() {
+            report.rewritten_bytes += batch.bytes;
+            report.extents_after += batch.files.iter().map(|file| file.merged_count() as u64).sum::<u64>();
             return Ok(());
         }
         control::hold::require_none(&rewriter.state, "defragmentation").await?;
+        let clock = &rewriter.state.clock;
+        let earliest_end = clock.now() + rewriter.least_time(&batch);
+        let mut sessions = BTreeSet::new();
         let mut attempt = 1;
         loop {
             let mut omissions = Box::pin(rewriter.rewrite(batch.clone())).await?;
+            sessions.extend(omissions.session);
             match omissions.failures.pop_first() {
                 Some((_, error)) if attempt == ATTEMPTS => return Err(error),
                 Some(_) => attempt += 1,
                 None => {
                     report.unreadable_blocks += omissions.unreadable.len() as u64;
-                    return Ok(());
+                    break;
                 }
             }
         }
+        let found = rewriter.state.read(move |view: View| extents_now(&view, &batch.files)).await?;
+        count_result(report, &found, &sessions);
+        clock.sleep_until(earliest_end).await;
+        Ok(())
     }
+}
+
+/// Returns the extents that are now in the ranges of some moves. Blocks.
+fn extents_now(view: &View, files: &[Moves]) -> Result<Vec<FileExtent>> {
+    let mut found = Vec::new();
+    for file in files {
+        for run in file.extents.chunk_by(|extent, next| extent.end() == next.offset()) {
+            let range = run.first().map_or(0, FileExtent::offset)..run.last().map_or(0, FileExtent::end);
+            found.extend(optional(view.extents_in(file.lin, range))?.unwrap_or_default().extents);
+        }
+    }
+    Ok(found)
+}
+
+/// Adds those extents to a report. The ones that are not in blocks of `sessions` were unreadable, or written meanwhile.
+fn count_result(report: &mut DefragmentReport, found: &[FileExtent], sessions: &BTreeSet<SessionId>) {
+    let moved = found.iter().filter_map(in_block).filter(|extent| sessions.contains(&extent.block.session));
+    report.rewritten_bytes += moved.map(|extent| u64::from(extent.length)).sum::<u64>();
+    report.extents_after += found.len() as u64;
 }
 
 /// The moves of one region, in order.
@@ -197,4 +224,25 @@ fn blocks_in_snapshot(view: &View, lin: Lin, survey: &Survey) -> Result<BTreeSet
     let Some(newest) = newest else { return Ok(BTreeSet::new()) };
     let listed = optional(view.at(newest.id)?.extents_in(lin, survey.range.clone()))?.unwrap_or_default();
     Ok(listed.extents.iter().filter_map(in_block).map(|extent| extent.block).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use types::{Digest, Extent, PgId, Tail};
+
+    use super::*;
+
+    fn extent(offset: u64, session: u64) -> FileExtent {
+        let (block, digest) = (BlockId { session: SessionId(session), sequence: 0 }, Digest::default());
+        let length = 1000;
+        FileExtent::Block(Extent { offset, length, block, block_offset: 0, block_length: length, digest, pg: PgId(1) })
+    }
+
+    #[test]
+    fn report_counts_what_has_not_moved_as_extents_but_not_as_rewritten() {
+        let written = FileExtent::Tail(Tail { offset: 2000, bytes: vec![0; 100].into() });
+        let mut report = DefragmentReport::default();
+        count_result(&mut report, &[extent(0, 2), extent(1000, 1), written], &[SessionId(2)].into());
+        assert_eq!((report.rewritten_bytes, report.extents_after), (1000, 3));
+    }
 }

@@ -23,6 +23,7 @@ use wire::{ErrorCode, Failure};
 use super::batch::{Batch, Moves, in_block, layout, length_of};
 use crate::data::{BlockReader, BlockWriter, Put, StoredBlock, invalid_block};
 use crate::maintenance::MetadataSpace;
+use crate::pacing::{CurrentPace, transfer_time};
 use crate::rules::Targets;
 use crate::{ClusterError, ReplicatedState, Result};
 
@@ -42,6 +43,7 @@ const ROTATION_LENGTH: u64 = 16 << 20;
 #[derive(Clone)]
 pub struct Rewriter {
     pub(super) state: ReplicatedState,
+    pub(super) pace: CurrentPace,
     reader: BlockReader,
     writer: BlockWriter,
     metadata_space: MetadataSpace,
@@ -56,6 +58,8 @@ pub(super) struct Omissions {
     pub unreadable: BTreeSet<BlockId>,
     /// The files of which something could not be stored or published.
     pub failures: BTreeMap<Lin, ClusterError>,
+    /// The session of the new blocks, if there are any. A range that does not use one of them has not moved.
+    pub session: Option<SessionId>,
 }
 
 /// The bytes of extents, by their block and their range in it.
@@ -88,11 +92,17 @@ impl Rewriter {
         reader: BlockReader,
         writer: BlockWriter,
         metadata_space: MetadataSpace,
+        pace: CurrentPace,
         metrics: &Metrics,
     ) -> Self {
         let rewrites = metrics.counter("defragment_rewrites", "Rewrites of files that this node has committed");
         let rewritten_bytes = metrics.counter("defragment_bytes", "Uncompressed bytes that it has stored for rewrites");
-        Self { state, reader, writer, metadata_space, rewrites, rewritten_bytes }
+        Self { state, pace, reader, writer, metadata_space, rewrites, rewritten_bytes }
+    }
+
+    /// Returns how long a batch takes at the rate limit of repair.
+    pub(super) fn least_time(&self, batch: &Batch) -> Duration {
+        transfer_time(batch.bytes, self.pace.borrow().repair_rate)
     }
 
     /// Fails if the metadata must not grow, as it does when snapshots keep the old extents.
@@ -117,6 +127,7 @@ impl Rewriter {
             Outcome::Session(session) => session,
             other => return Err(ClusterError::unexpected("OpenSession", &other)),
         };
+        omissions.session = Some(session);
         let published = Box::pin(self.publish(session, &batch.files, &blocks, &mut omissions.failures)).await;
         if let Err(error) = self.state.propose(Operation::CloseSession { session }).await {
             tracing::debug!(%session, %error, "failed to close the session; it will expire");

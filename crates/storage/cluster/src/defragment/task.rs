@@ -18,7 +18,6 @@ use super::plan::{Effort, Warmth, plan};
 use super::rewriter::Rewriter;
 use super::schedule::{DueRegion, Examined, Schedule, TailAmount, Work};
 use super::survey::Survey;
-use crate::pacing::{CurrentPace, transfer_time};
 use crate::{ClusterError, Result};
 
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -40,7 +39,6 @@ const UNREADABLE_MAX: usize = 16_384;
 /// The task that flushes tails and defragments files. It works only on the leader of a primary.
 pub struct Defragmenter {
     rewriter: Rewriter,
-    pace: CurrentPace,
     /// The Raft term for which the schedule was built.
     term: Option<u64>,
     schedule: Schedule,
@@ -53,13 +51,13 @@ pub struct Defragmenter {
 
 impl Defragmenter {
     /// Creates the task, which keeps to the rate limit of repair.
-    pub fn new(rewriter: Rewriter, pace: CurrentPace) -> Self {
+    pub fn new(rewriter: Rewriter) -> Self {
         let (schedule, unreadable) = (Schedule::default(), BTreeSet::new());
-        Self { rewriter, pace, term: None, schedule, reload: None, rest_until: None, unreadable }
+        Self { rewriter, term: None, schedule, reload: None, rest_until: None, unreadable }
     }
 
     fn cold_period(&self) -> Duration {
-        self.pace.borrow().defragment_after
+        self.rewriter.pace.borrow().defragment_after
     }
 
     /// Adds the latest writes to the schedule, or empties it if this node must not rewrite. Returns whether there were any.
@@ -148,7 +146,7 @@ impl Defragmenter {
         }
         let unreadable = self.unreadable.clone();
         let (batch, examined) = self.rewriter.state.read_local(move |view| examine(&view, due, &unreadable)).await?;
-        let least = transfer_time(batch.bytes, self.pace.borrow().repair_rate);
+        let least = self.rewriter.least_time(&batch);
         let omissions = Box::pin(self.rewriter.rewrite(batch)).await?;
         // It works for at most half of the time, because its reads of single pages do not yield to clients.
         self.rest_until = Some(now + least.max(2 * (clock.now() - now)));
