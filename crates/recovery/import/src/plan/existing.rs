@@ -7,7 +7,7 @@ use backup::{Item, Pieces};
 use namespace::{StoredContent, View};
 use repo::{InodeRecord, KeyedDigest, WriterKeys};
 use serde::{Deserialize, Serialize};
-use types::{Account, Attributes, FileKind, Lin, Name};
+use types::{Account, Attributes, FileKind, Lin, Name, Revision};
 
 use crate::in_place::{Difference, Findings, lookup, quotas_in};
 use crate::{Result, Unreadable};
@@ -38,12 +38,17 @@ pub struct Parent(Place);
 
 /// A hash of a file's extents. Files with the same one have the same content, which size and mtime cannot prove.
 #[derive(Default)]
-pub struct ContentHash(blake3::Hasher);
+pub struct ContentHash {
+    hasher: blake3::Hasher,
+    /// The length of the extents.
+    bytes: u64,
+}
 
 impl ContentHash {
     pub fn add(&mut self, offset: u64, length: u64, digest: &KeyedDigest, block_offset: u32) {
-        self.0.update(&offset.to_be_bytes()).update(&length.to_be_bytes());
-        self.0.update(&digest.0).update(&block_offset.to_be_bytes());
+        self.hasher.update(&offset.to_be_bytes()).update(&length.to_be_bytes());
+        self.hasher.update(&digest.0).update(&block_offset.to_be_bytes());
+        self.bytes = self.bytes.saturating_add(length);
     }
 }
 
@@ -51,6 +56,8 @@ impl ContentHash {
 pub struct Existing {
     pub view: View,
     pub keys: WriterKeys,
+    /// The revision of the backup's snapshot, if this cluster took it.
+    pub backed_up: Option<Revision>,
     /// `None` if the job's comparison has found all files readable that equal the backup.
     pub unreadable: Option<Unreadable>,
     pub findings: Findings,
@@ -91,13 +98,20 @@ impl Existing {
         Ok(Some((found.lin, differs)))
     }
 
-    /// Returns whether all `places` are names of one file that equals `saved`. `content` is `None` if the backup lacks it.
-    pub fn keep_file(&mut self, places: &[Place], saved: &InodeRecord, content: Option<&ContentHash>) -> Result<bool> {
+    /// Returns whether all `places` are names of one file that equals `saved`, the backup's inode `source`. `content` is `None` if
+    /// the backup lacks it.
+    pub fn keep_file(
+        &mut self,
+        places: &[Place],
+        source: Lin,
+        saved: &InodeRecord,
+        content: Option<&ContentHash>,
+    ) -> Result<bool> {
         let first = places.first().and_then(|place| place.inode);
         if let Some((lin, content)) = first.filter(|_| places.iter().all(|place| place.inode == first)).zip(content) {
             let found = self.view.attributes(lin)?;
             if self.has_same_metadata(&found, saved)?
-                && self.has_same_content(&found, saved, content)?
+                && self.has_same_content(&found, source, saved, content)?
                 && self.check_readable(lin)?
                 && self.findings.keep(&found)
             {
@@ -141,7 +155,20 @@ impl Existing {
             && ((found.xattrs == 0 && saved.xattrs.is_empty()) || self.view.xattrs(found.lin)? == saved.xattrs))
     }
 
-    fn has_same_content(&self, found: &Attributes, saved: &InodeRecord, content: &ContentHash) -> Result<bool> {
+    /// Returns whether the defragmenter, and nothing else, has changed a file since the backup. Revisions alone cannot tell,
+    /// because reverted metadata uses them again.
+    fn is_only_rewritten(&self, found: &Attributes, source: Lin, saved: &InodeRecord) -> Result<bool> {
+        let Some(backed_up) = self.backed_up.filter(|backed_up| found.revision > *backed_up) else { return Ok(false) };
+        Ok(found.lin == source && found.ctime == saved.ctime && self.view.is_unmodified_since(source, backed_up)?)
+    }
+
+    fn has_same_content(
+        &self,
+        found: &Attributes,
+        source: Lin,
+        saved: &InodeRecord,
+        content: &ContentHash,
+    ) -> Result<bool> {
         let mut pieces = match self.view.content(found.lin)? {
             StoredContent::Target(target) => return Ok(target == saved.target),
             StoredContent::Device(device) => return Ok(Some(device) == saved.device()),
@@ -155,6 +182,7 @@ impl Existing {
             let (length, digest, block_offset) = backup::piece_fingerprint(&piece, &self.keys);
             hash.add(piece.offset(), length, &digest, block_offset);
         }
-        Ok(hash.0.finalize() == content.0.finalize())
+        Ok(hash.hasher.finalize() == content.hasher.finalize()
+            || (hash.bytes == content.bytes && self.is_only_rewritten(found, source, saved)?))
     }
 }

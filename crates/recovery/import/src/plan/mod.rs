@@ -22,8 +22,8 @@ use control::CancelOnDrop;
 use repo::Repository;
 use repo::sort::SpillDir;
 use runtime::{File, FileError, blocking, blocking_future};
-use types::ErrorKind;
 use types::problem::Problem;
+use types::{ErrorKind, Revision};
 
 use self::coverage::Coverage;
 use self::existing::Existing;
@@ -78,6 +78,8 @@ impl Plan {
         let undo = job.scope.path().and_then(|restore| restore.undo()).map(|undo| undo.snapshot);
         let unreadable =
             if job.scope.replaces_unreadable() { Some(Box::pin(Unreadable::observed(context)).await?) } else { None };
+        let origin = backup.info().origin.filter(|origin| origin.cluster == context.cluster);
+        let backed_up = origin.map(|origin| Revision(origin.snapshot.0));
         let view = context.view().await?;
         let dir = restorer.scratch.clone();
         let files = context.files.clone();
@@ -97,7 +99,7 @@ impl Plan {
             let overwritten = undo.map(at).transpose()?.unwrap_or(view);
             let later = Box::pin(Later::open(&job, &overwritten, &listed, backup.info())).await?;
             let compare =
-                |view| Existing { view, keys: backup.keys().clone(), unreadable, findings: Findings::default() };
+                |view| Existing { view, keys: backup.keys().clone(), backed_up, unreadable, findings: Findings::default() };
             let existing = Some(overwritten).filter(|_| job.scope.overwrites()).map(compare);
             files.create_dirs(&dir)?;
             let file = files.create(&dir.join(format!("{name}.units")))?;

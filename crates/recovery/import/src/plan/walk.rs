@@ -327,7 +327,7 @@ impl Walk {
             }
             let content = self.add_data(&mut item, source, &mut rows).await?;
             if let Some(existing) = &mut self.existing
-                && existing.keep_file(&places, &item.inode, content.as_ref())?
+                && existing.keep_file(&places, source, &item.inode, content.as_ref())?
             {
                 // Another plan of this job may find the file unreadable. The later files must have the same LINs in both,
                 // or one of them would be taken for a file that the other plan has restored.

@@ -56,3 +56,37 @@ fn command_exceeds_the_budget_and_says_what_that_costs() {
         assert!(!differences.contains("disk"), "{differences}");
     });
 }
+
+/// Returns a cluster in which `/vms/disk` has been defragmented after a backup and the snapshot `before`.
+fn defragmented_cluster() -> Cluster {
+    let cluster = Cluster::formed(1).unwrap();
+    let cli = cluster.cli(1).with_variables(&[("HOLDFAST_PASSPHRASE", PASSPHRASE.to_owned())]);
+    fs::create_dir(cluster.path("repository")).unwrap();
+    cli.add_site(&format!("file://{}", cluster.path("repository").display()));
+    cli.ok("fs mkdir /vms");
+    for (index, piece) in testkit::noise(1, 3 * PIECE).chunks(PIECE).enumerate() {
+        cli.with_input(piece).ok(if index == 0 { "fs put - /vms/disk" } else { "fs append /vms/disk" });
+    }
+    cli.all_ok(&["policy create daily --site cloud /vms", "backup run daily", "snapshot create before"]);
+    let report = cli.json("fs defragment /vms");
+    assert!(report["rewritten_bytes"] == 3 * PIECE && report["extents_after"] == 1, "{report}");
+    cluster
+}
+
+/// Checks that a command keeps the defragmented file, but replaces it once it has been written.
+fn assert_replaces_only_if_written(command: &str) {
+    let cluster = defragmented_cluster();
+    let cli = cluster.cli(1).with_variables(&[("HOLDFAST_PASSPHRASE", PASSPHRASE.to_owned())]);
+    let lin = || cli.json("fs stat /vms/disk")["lin"].as_u64().unwrap();
+    let original = lin();
+    let report = cli.ok(command);
+    assert!(report.contains("nothing differs") && lin() == original, "{report}");
+    cli.with_input(&testkit::noise(2, PIECE)).ok("fs append /vms/disk");
+    cli.all_ok(&["fs defragment /vms", command]);
+    assert!(cli.bytes("fs cat /vms/disk") == testkit::noise(1, 3 * PIECE));
+}
+
+#[test]
+fn overwrite_keeps_a_file_that_was_only_defragmented() {
+    simulate(|| assert_replaces_only_if_written("restore --kit DIR/kit --path /vms --to-cluster --overwrite /vms"));
+}
