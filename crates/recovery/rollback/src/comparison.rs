@@ -381,7 +381,7 @@ impl Comparison {
 
     /// Compares the extents, since size and mtime can be forged. A clone of the snapshot's file is the same file.
     fn is_same_file(&mut self, saved: &Attributes, live: &Attributes, path: &FilePath) -> Result<bool> {
-        if saved.lin == live.lin && saved.revision == live.revision {
+        if saved.lin == live.lin && (saved.revision == live.revision || self.is_only_rewritten(saved, live)?) {
             return Ok(true);
         }
         let has_same_content =
@@ -392,6 +392,14 @@ impl Comparison {
         }
         let wanted = self.decide(saved.lin, Some(live.lin), path)?;
         Ok(has_same_content && self.has_same_metadata(&wanted, live)?)
+    }
+
+    /// Returns whether only the defragmenter has changed an inode since the snapshot, and its new blocks can be read. A client
+    /// of release 0.4.0 could rewrite a file with any bytes, but that set its ctime.
+    fn is_only_rewritten(&self, saved: &Attributes, live: &Attributes) -> Result<bool> {
+        Ok(saved.ctime == live.ctime
+            && self.live.is_unmodified_since(live.lin, saved.revision)?
+            && !self.unreadable.affects(&self.live, live.lin)?)
     }
 
     fn has_same_content(&self, saved: &Attributes, live: &Attributes) -> Result<bool> {

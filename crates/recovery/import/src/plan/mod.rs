@@ -98,8 +98,13 @@ impl Plan {
             let attempts = attempts.into_iter().map(at).collect::<Result<_>>()?;
             let overwritten = undo.map(at).transpose()?.unwrap_or(view);
             let later = Box::pin(Later::open(&job, &overwritten, &listed, backup.info())).await?;
-            let compare =
-                |view| Existing { view, keys: backup.keys().clone(), backed_up, unreadable, findings: Findings::default() };
+            let compare = |view| Existing {
+                view,
+                keys: backup.keys().clone(),
+                backed_up,
+                unreadable,
+                findings: Findings::default(),
+            };
             let existing = Some(overwritten).filter(|_| job.scope.overwrites()).map(compare);
             files.create_dirs(&dir)?;
             let file = files.create(&dir.join(format!("{name}.units")))?;

@@ -90,3 +90,8 @@ fn assert_replaces_only_if_written(command: &str) {
 fn overwrite_keeps_a_file_that_was_only_defragmented() {
     simulate(|| assert_replaces_only_if_written("restore --kit DIR/kit --path /vms --to-cluster --overwrite /vms"));
 }
+
+#[test]
+fn rollback_keeps_a_file_that_was_only_defragmented() {
+    simulate(|| assert_replaces_only_if_written("snapshot rollback before /vms"));
+}
