@@ -2,12 +2,12 @@
 
 use namespace::{Entry, Family, Store, View};
 use types::{
-    ActorFilter, Change, Condition, Export, FileAction, FileEvent, FileEventFilter, FileKind, Lin, RecordUpdate,
-    RenameMode, Request, Revision,
+    ActorFilter, Condition, Export, FileAction, FileEvent, FileEventFilter, FileKind, Lin, RecordUpdate, RenameMode,
+    Request, Revision,
 };
 
 use super::{ALICE, BOB, actor, all_events, by, observed, run, set_size, write};
-use crate::fixture::{Fixture, attributes, create, name, rename};
+use crate::fixture::{Fixture, attributes, create, rename};
 
 const MIB: u64 = 1 << 20;
 
@@ -115,19 +115,20 @@ fn query_reads_only_the_blocks_that_may_match() {
 fn query_skips_blocks_in_which_its_conditions_never_meet() {
     let mut fixture = Fixture::new();
     let [a, b] = ["a", "b"].map(|name| fixture.directory(Lin::ROOT, name));
-    let lin = fixture.file(Lin::ROOT, "f");
+    fixture.file(b, "0");
     let pair = |number: usize| {
-        let text = number.to_string();
-        [by(ALICE, create(a, &text, FileKind::File)), by(BOB, Change::Link { lin, parent: b, name: name(&text) })]
+        let [old, new] = [number, number + 1].map(|number| number.to_string());
+        let change = rename((b, old.as_str()), (b, new.as_str()), RenameMode::Replace);
+        [by(ALICE, create(a, &old, FileKind::File)), by(BOB, change)]
     };
     fixture.apply_all((0..4 * 256).flat_map(pair).collect());
     let view = fixture.view();
     let alice = ActorFilter { network: "192.0.2.1".parse().ok(), ..ActorFilter::default() };
     for (actor, path, action) in [
         (alice.clone(), "/b", None),
-        (alice.clone(), "/", Some(FileAction::Link)),
+        (alice.clone(), "/", Some(FileAction::Rename)),
         (ActorFilter { uid: Some(BOB.into()), ..alice }, "/", None),
-        (ActorFilter::default(), "/a", Some(FileAction::Link)),
+        (ActorFilter::default(), "/a", Some(FileAction::Rename)),
     ] {
         let filter = FileEventFilter { actor, path: Some(path.into()), action, since: None };
         view.take_rows_read(Family::AuditClass);
