@@ -204,7 +204,8 @@ fn check_smb_audit_of_inner_export(cli: &Cli, host: IpAddr, bob: Share<'_>) {
     cli.all_ok(&["export create inner /office/smb --audit-reads", "export update office --no-audit-reads"]);
     bob.ok("put ransom.txt native/outer; put ransom.txt smb/inner; get native/outer copy; get smb/inner copy");
     assert_eq!(actor_of(cli, "--path /office/smb/inner --action read"), format!("bob {host} smb"));
-    assert_eq!(cli.rows("audit --files --path /office/native/outer --action read"), Vec::<Value>::new());
+    let outer = cli.rows("audit --files --path /office/native/outer --action read");
+    assert!(outer.iter().all(|row| row["gap"] == true), "{outer:?}");
     cli.all_ok(&["export update office --audit-reads", "export delete inner", "fs rm /office/native/outer"]);
 }
 

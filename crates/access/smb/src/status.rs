@@ -136,7 +136,9 @@ impl Plan {
         let mut shares = shares(view)?;
         shares.retain(|share| share.smb_address == Some(ip) && !elsewhere.contains(&share.id));
         let mut audiences = BTreeMap::new();
-        for share in &shares {
+        for share in &mut shares {
+            // Samba must also report the reads of a share that overlaps an export which audits them.
+            share.audit_reads |= view.audits_reads_in(share.root)?;
             audiences.extend(Audience::read(view, share.root)?.map(|audience| (share.name.clone(), audience)));
         }
         Ok(Self {

@@ -112,10 +112,7 @@ impl Situation {
     fn read(view: &View, node: NodeId) -> Result<Option<Self>> {
         let published = Host::read(view, node)?;
         let floating: Vec<FloatingAddress> = view.records()?.into_iter().map(|stored| stored.value).collect();
-        let mut shares = status::shares(view)?;
-        for share in &mut shares {
-            share.audit_reads |= view.audits_reads_in(share.root)?;
-        }
+        let shares = status::shares(view)?;
         let addresses: BTreeSet<_> = shares.iter().filter_map(|share| share.smb_address).collect();
         if floating.is_empty() && addresses.is_empty() && published.as_ref().is_none_or(|host| host.servers.is_empty())
         {
