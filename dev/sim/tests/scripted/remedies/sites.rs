@@ -209,6 +209,8 @@ pub fn prune_gets_its_turn() {
     let (cluster, admin) = form(1, "[backup]\nobject_mib = 1\n");
     let bucket = admin.protect_in_bucket();
     leave_garbage(&admin);
+    // Objects are recorded in packing order, so the one upload that is accepted below must not have overtaken another.
+    admin.ok("site update cloud --upload-concurrency 1");
     // A backup that is cancelled after its first object keeps prunes out.
     (0..4).for_each(|number| admin.put(&number.to_string(), 600 << 10));
     let mut uploads = 0;
