@@ -18,7 +18,8 @@ async fn small_files_of_a_directory_share_a_group() {
     let cluster = Cluster::start();
     let session = cluster.session().await;
     let mut used = BTreeSet::new();
-    for number in 100..110 {
+    // Together they stay below the 16 MiB after which a session moves on to further groups.
+    for number in 100..107 {
         let parent = Lin(number);
         let [one, other, streamed] = ["one", "other", "streamed"].map(|name| format!("{name} in {number}"));
         let files = [&one, &other].map(|name| SmallFile { parent, ..small(name, content(number, 700_000)) });
