@@ -168,8 +168,8 @@ fn objects_that_got_a_short_lock_between_two_checks_are_extended_before_it_ends(
     });
 }
 
-/// Cuts the last byte off the first object under `prefix`.
-fn assert_shorter_object_weakens_the_protection(prefix: &str) {
+/// Returns a site with Object Lock, at which the first object under `prefix` has been overwritten without its last byte.
+fn with_shortened_object(prefix: &str) -> Fixture {
     let fixture = Fixture::new();
     fixture.bucket.set_default_lock(30);
     back_up_until_locked_for(&fixture, "first", 30 * 24);
@@ -178,20 +178,28 @@ fn assert_shorter_object_weakens_the_protection(prefix: &str) {
     sleep(Duration::from_secs(2));
     fixture.bucket.replace(&name, bytes.slice(..bytes.len() - 1));
     sleep(Duration::from_secs(2));
-    fixture.cli.exits(0, "repo verify cloud").assert_stdout("all healed");
-    assert_weakened(&fixture, "overwritten");
-    fixture.cli.all_ok(&[ACCEPT, "repo verify cloud"]);
-    assert_healthy(&fixture);
+    fixture
 }
 
 #[test]
 fn object_that_is_overwritten_with_another_size_weakens_the_protection() {
-    simulate(|| assert_shorter_object_weakens_the_protection("objects/"));
+    simulate(|| {
+        let fixture = with_shortened_object("objects/");
+        fixture.cli.exits(0, "repo verify cloud").assert_stdout("all healed");
+        assert_weakened(&fixture, "overwritten");
+        fixture.cli.all_ok(&[ACCEPT, "repo verify cloud"]);
+        assert_healthy(&fixture);
+    });
 }
 
 #[test]
 fn table_that_is_overwritten_weakens_the_protection() {
-    simulate(|| assert_shorter_object_weakens_the_protection("tables/"));
+    simulate(|| {
+        let fixture = with_shortened_object("tables/");
+        // A table is healed under its own name, and this bucket refuses to delete the locked one.
+        fixture.cli.exits(10, "repo verify cloud").assert_stdout("hash mismatch; not healed");
+        assert_weakened(&fixture, "overwritten");
+    });
 }
 
 #[test]
