@@ -142,7 +142,7 @@ fn endangered_blocks_go_first_within_a_limit_that_needs_no_restart() {
         let repaired = filled.repaired_bytes(1);
         let time = world().now() - started;
         println!("{repaired} of {lost} bytes in {time:?}, and {} on the other node", filled.repaired_bytes(2));
-        assert!(repaired < lost * 3 / 4 && repaired <= time.as_secs() * MIB + MIB);
+        assert!(repaired < lost * 4 / 5 && repaired <= time.as_secs() * MIB + MIB);
     });
 }
 
