@@ -6,7 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 use sim::cluster::{eventually, patient, simulate, sleep};
 use site::Operation;
 
-use super::{Fixture, KIB};
+use super::{Fixture, KIB, is_upload};
 use crate::backup::bucket::{Hidden, Refusal, Request};
 use crate::support::Webhook;
 
@@ -193,12 +193,73 @@ fn object_that_is_overwritten_with_another_size_weakens_the_protection() {
 }
 
 #[test]
-fn table_that_is_overwritten_weakens_the_protection() {
+fn metadata_that_is_overwritten_is_healed_despite_its_lock_and_weakens_the_protection() {
+    simulate(|| {
+        let fixture = Fixture::new();
+        fixture.bucket.set_default_lock(30);
+        back_up_until_locked_for(&fixture, "first", 30 * 24);
+        for prefix in ["tables/", "holdfast.json", "mirror/keys/", "commits/"] {
+            let name = fixture.names(prefix).pop_first().unwrap();
+            let intact = fixture.bucket.objects().contents()[&name].clone();
+            fixture.overwrite(&name, true);
+            fixture.cli.exits(0, "repo verify cloud").assert_stdout("1 error, all healed");
+            assert!(fixture.bucket.objects().contents()[&name] == intact, "{name}");
+            assert_weakened(&fixture, "(1)");
+            fixture.cli.all_ok(&[ACCEPT, "repo verify cloud"]);
+            assert_healthy(&fixture);
+        }
+    });
+}
+
+#[test]
+fn table_that_the_credentials_cannot_replace_is_healed_once_the_admin_has_deleted_it() {
     simulate(|| {
         let fixture = with_shortened_object("tables/");
-        // A table is healed under its own name, and this bucket refuses to delete the locked one.
-        fixture.cli.exits(10, "repo verify cloud").assert_stdout("hash mismatch; not healed");
+        fixture.bucket.refuse(|request| (request.operation == Operation::Delete).then_some(Refusal::Denied));
+        fixture.cli.exits(10, "repo verify cloud").assert_stdout("delete it yourself");
         assert_weakened(&fixture, "overwritten");
+        fixture.cli.ok(ACCEPT);
+        fixture.cli.exits(1, "status").assert_stdout("delete it yourself");
+        fixture.bucket.lose(fixture.names("tables/").first().unwrap());
+        fixture.cli.ok("repo verify cloud");
+        assert_healthy(&fixture);
+    });
+}
+
+#[test]
+fn deleted_object_weakens_the_protection_and_ends_the_claim_until_it_is_healed() {
+    simulate(|| {
+        let fixture = Fixture::new();
+        let is_claimed = || fixture.cli.run_json("status").last_row()["sites"][0]["locked_until"].is_string();
+        fixture.bucket.set_default_lock(30);
+        back_up_until_locked_for(&fixture, "first", 30 * 24);
+        fixture.bucket.lose(fixture.names("objects/").first().unwrap());
+        fixture.bucket.refuse(|request| is_upload(request).then_some(Refusal::Denied));
+        assert_ne!(fixture.cli.run("repo verify cloud").code, Some(0));
+        assert_weakened(&fixture, "deleted");
+        assert!(!is_claimed());
+
+        // The acceptance covers the same loss in later verifications.
+        fixture.bucket.accept_all();
+        fixture.cli.all_ok(&[ACCEPT, "repo verify cloud"]);
+        assert_healthy(&fixture);
+        assert!(is_claimed());
+    });
+}
+
+#[test]
+fn notice_of_a_missing_lock_ends_with_the_check_that_sees_one() {
+    simulate(|| {
+        let mut fixture = Fixture::new();
+        fixture.bucket.set_default_lock(30);
+        back_up_until_locked_for(&fixture, "first", 30 * 24);
+        fixture.bucket.hide(Hidden::All);
+        fixture.cli.ok("backup run p");
+        assert_weakened(&fixture, "no_object_lock");
+        fixture.bucket.hide(Hidden::Nothing);
+        fixture.restart();
+        assert_healthy(&fixture);
+        assert!(!fixture.cli.ok("status").contains("no_object_lock"));
     });
 }
 
