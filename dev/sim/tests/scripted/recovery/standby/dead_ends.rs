@@ -35,15 +35,6 @@ fn escape(cli: &Cli) {
     cli.all_ok(&["fs put DIR/block /data/writable", "fsck"]);
 }
 
-/// Adopts the site, waits for the `job` with which the continuous policy then restarts, and backs up again.
-#[track_caller]
-fn adopt_and_back_up(cli: &Cli, job: &str) {
-    cli.ok("site adopt cloud --kit DIR/kit --credentials-file DIR/credentials");
-    let wait = || cli.try_ok(&format!("job wait {job}")).map(drop);
-    wait_for("the automatic backup", DEADLINE, wait).unwrap();
-    cli.ok("backup run p");
-}
-
 #[test]
 fn promotion_and_return_that_lose_the_bucket_end_without_it() {
     simulate(|| {
@@ -70,7 +61,7 @@ fn promotion_and_return_that_lose_the_bucket_end_without_it() {
         bucket.refuse(|_| Some(Refusal::NotFound));
         escape(&first);
         bucket.accept_all();
-        adopt_and_back_up(&first, "backup-2");
+        first.all_ok(&["site adopt cloud --kit DIR/kit --credentials-file DIR/credentials", "backup run p"]);
     });
 }
 
@@ -129,6 +120,6 @@ fn promotion_without_a_backup_takes_two_steps() {
         second.fails("cluster promote --new-authority", "`holdfast cluster promote --no-adopt --new-authority`");
         second.fails("cluster promote --force", "`holdfast cluster promote --no-adopt`");
         second.all_ok(&["cluster promote --no-adopt", "fs stat /data/first", "fs mkdir /writable"]);
-        adopt_and_back_up(&second, "backup-1");
+        second.all_ok(&["site adopt cloud --kit DIR/kit --credentials-file DIR/credentials", "backup run p"]);
     });
 }

@@ -79,6 +79,24 @@ fn recovery_continues_a_continuous_policy_that_needs_a_full_backup() {
 }
 
 #[test]
+fn backup_that_is_started_during_the_automatic_one_waits_for_it() {
+    simulate(|| {
+        let (mut primary_site, primary, bucket) = start_primary();
+        primary.all_ok(&["policy create q /data --site cloud", "fs put DIR/note /data/note", "backup run q"]);
+        primary_site.node(1).kill().unwrap();
+        let recovered_site = Cluster::formed(1).unwrap();
+        let recovered = recovered_site.cli(1).in_dir(primary.dir());
+        bucket.refuse(|request| {
+            (request.operation == Operation::Put && request.name.starts_with("tables/")).then_some(Refusal::Delayed)
+        });
+        recovered.ok(&format!("cluster recover {KIT}"));
+        wait_for("the automatic backup", DEADLINE, || recovered.try_ok("job show backup-1").map(drop)).unwrap();
+        bucket.accept_all();
+        recovered.exits(0, "backup run p").assert_stderr("waiting for job backup-1").assert_stdout("job backup-2");
+    });
+}
+
+#[test]
 fn site_that_fails_after_a_recovery_causes_no_further_backups_at_the_other() {
     fn is_upload(request: &Request) -> bool {
         request.operation == Operation::Put && request.name.starts_with("objects/")
