@@ -248,6 +248,18 @@ fn deleted_object_weakens_the_protection_and_ends_the_claim_until_it_is_healed()
 }
 
 #[test]
+fn status_of_an_emptied_bucket_leads_to_the_former_versions() {
+    simulate(|| {
+        let fixture = Fixture::new();
+        fixture.bucket.set_default_lock(30);
+        back_up_until_locked_for(&fixture, "first", 30 * 24);
+        fixture.names("").iter().for_each(|name| fixture.bucket.lose(name));
+        fixture.cli.exits(4, "repo verify cloud");
+        fixture.cli.exits(1, "status").assert_stdout("sites.md#restore-after-an-attack");
+    });
+}
+
+#[test]
 fn notice_of_a_missing_lock_ends_with_the_check_that_sees_one() {
     simulate(|| {
         let mut fixture = Fixture::new();
