@@ -60,6 +60,26 @@ fn random_operations_match_a_model() {
 }
 
 #[test]
+fn mapped_pages_are_data_before_the_kernel_has_written_them() {
+    let Some(fixture) = Fixture::new(1, &["a"]) else { return };
+    // It asks as `tar --sparse` does. A child would write the pages back when it closes the file.
+    fixture.python(
+        "
+        file = os.open('a/thin', os.O_RDWR | os.O_CREAT)
+        os.ftruncate(file, 10_000_000)
+        mapping = mmap.mmap(file, 0)
+        fsync('a/thin')
+        assert os.stat('a/thin').st_blocks == 0
+        mapping[5_000_000] = 1
+        reader = os.open('a/thin', os.O_RDONLY)
+        assert os.fstat(reader).st_blocks > 0
+        mapping[1_000_000] = 1
+        assert 0 < os.lseek(reader, 0, os.SEEK_DATA) <= 1_000_000
+        ",
+    );
+}
+
+#[test]
 fn listing_spans_pages_while_entries_are_removed() {
     let Some(fixture) = Fixture::new(1, &["a"]) else { return };
     fixture.shell("mkdir many; (cd many; seq 1200 | xargs touch); holdfast fs put -r many /many");

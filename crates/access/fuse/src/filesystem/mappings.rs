@@ -1,4 +1,4 @@
-//! The dirty pages of shared mappings, after a conflict and at the end of a mount.
+//! The dirty pages of shared mappings, after a conflict, in holes, and at the end of a mount.
 //!
 //! The kernel discards dirty pages beyond a file's size, so it must write them before it learns the size of another client's
 //! version. It learns a size from the attributes in a reply ([`State::attr`]) and from a short read ([`State::read`]).
@@ -12,6 +12,7 @@ use bytes::Bytes;
 use fuser::{FileAttr, INodeNo};
 use runtime::Clock;
 use rustix::io::Errno;
+use types::Seek;
 use vfs::{Node, Result, Stat};
 
 use super::inodes::Stale;
@@ -57,6 +58,21 @@ impl State {
             }
         }
         Ok(parts)
+    }
+
+    /// Makes the kernel write a file's dirty pages before a program asks where its holes are. Otherwise `cp` and `tar --sparse`
+    /// would skip the pages that have filled one. Samba maps no files.
+    pub(super) async fn fill_mapped_holes(&self, ino: INodeNo) {
+        if !self.is_for_server && self.inodes.is_open_for_writing(ino) {
+            self.invalidate(ino, Stale::AttributesAndPages).await;
+        }
+    }
+
+    /// Finds the next data or hole at or after a byte offset.
+    pub(super) async fn seek(&self, ino: INodeNo, handle: fuser::FileHandle, offset: u64, what: Seek) -> Result<u64> {
+        let file = self.files.get(handle)?;
+        self.fill_mapped_holes(ino).await;
+        self.vfs.seek(&file.handle, offset, what).await
     }
 
     fn may_have_conflicting_pages(&self, ino: INodeNo, node: Node) -> bool {

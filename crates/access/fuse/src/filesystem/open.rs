@@ -139,7 +139,12 @@ impl State {
         self.vfs.check_open(node, wanted).await?;
         let (stat, handle) = self.vfs.open(node, mode).await?;
         let opened = self.opened(stat, handle, flags);
-        self.revalidate(self.numbers.number(node)?, &opened.stat).await;
+        let ino = self.numbers.number(node)?;
+        self.revalidate(ino, &opened.stat).await;
+        // `tar --sparse` reads nothing of a file without allocated bytes.
+        if opened.stat.attributes.allocated == 0 && opened.stat.attributes.size > 0 {
+            self.fill_mapped_holes(ino).await;
+        }
         Ok(opened)
     }
 

@@ -482,11 +482,11 @@ impl fuser::Filesystem for Filesystem {
         });
     }
 
-    fn lseek(&self, request: &Request, _: INodeNo, fh: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) {
+    fn lseek(&self, request: &Request, ino: INodeNo, fh: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) {
         let what = convert::seek(whence);
         let offset = u64::try_from(offset).map_err(|_| Errno::NXIO);
         let call = self.opener(request, fh);
-        serve!(call, reply, |fs| fs.vfs.seek(&fs.files.get(fh)?.handle, offset?, what?).await, |found| {
+        serve!(call, reply, |fs| fs.seek(ino, fh, offset?, what?).await, |found| {
             reply.offset(found.cast_signed());
         });
     }
