@@ -305,6 +305,32 @@ fn signals_keep_mapped_pages_and_spare_the_next_mount_and_one_under_nohup() {
 }
 
 #[test]
+fn mount_ends_if_it_is_killed_while_the_kernel_writes_mapped_pages() {
+    let Some(fixture) = Fixture::new(1, &["a"]) else { return };
+    fixture.python(
+        "
+        file = os.open('a/mapped', os.O_RDWR | os.O_CREAT)
+        os.ftruncate(file, 64 << 20)
+        mapping = mmap.mmap(file, 0)
+        mapping[:] = bytes(64 << 20)
+        def states():
+            found = []
+            for path in glob.glob('/proc/' + os.environ['PID_a'] + '/task/*/stat'):
+                try:
+                    found.append(read(path).rsplit(b')', 1)[1].split()[0])
+                except (OSError, IndexError):
+                    pass
+            return found
+        signal_mount('a', signal.SIGTERM)
+        eventually(lambda: (os.getcwd() + '/a ').encode() not in read('/proc/self/mounts'))
+        eventually(lambda: {b'D', b'Z'} & set(states()))
+        signal_mount('a', signal.SIGKILL)
+        eventually(lambda: states() == [b'Z'])
+        ",
+    );
+}
+
+#[test]
 fn a_site_on_the_clusters_own_mount_refuses_backups() {
     let Some(fixture) = Fixture::new(1, &["m"]) else { return };
     fixture.shell(

@@ -7,6 +7,7 @@ mod convert;
 mod filesystem;
 mod inode_numbers;
 mod repository;
+mod watchdog;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -24,6 +25,7 @@ use vfs::{Relay, Vfs};
 
 use crate::filesystem::Filesystem;
 use crate::repository::Backups;
+use crate::watchdog::Watchdog;
 
 /// How to mount.
 #[derive(Clone, Debug)]
@@ -141,7 +143,7 @@ impl Mount {
         let config =
             config(&MountOptions { source, read_only: true, allow_other, suid: false, dev: false }, allow_other);
         let filesystem = Backups::new(repository, backups, allow_other, tasks.clone());
-        let serve = |path: PathBuf| Self::serve(fuser::Session::new(filesystem, &path, &config)?, path, tasks);
+        let serve = |path: PathBuf| Self::serve(fuser::Session::new(filesystem, &path, &config)?, path, false, tasks);
         let mounted = mount_point(path).and_then(serve);
         mounted.map_err(|source| MountError { path: path.to_owned(), source })
     }
@@ -152,16 +154,26 @@ impl Mount {
             let session = fuser::Session::new(filesystem.clone(), &path, &config)?;
             filesystem.set_notifier(session.notifier());
             raise_read_ahead(&path);
-            Self::serve(session, path, tasks).map(|mount| Self { filesystem: Some(filesystem), ..mount })
+            // The supervisor of a file server aborts its mounts.
+            let is_watched = !filesystem.is_for_server();
+            Self::serve(session, path, is_watched, tasks).map(|mount| Self { filesystem: Some(filesystem), ..mount })
         });
         mounted.map_err(|source| MountError { path: path.to_owned(), source })
     }
 
-    fn serve<F: fuser::Filesystem>(mut session: fuser::Session<F>, path: PathBuf, tasks: &Tasks) -> io::Result<Self> {
+    fn serve<F: fuser::Filesystem>(mut session: fuser::Session<F>, path: PathBuf, is_watched: bool, tasks: &Tasks) -> io::Result<Self> {
         let unmounter = session.unmount_callable();
         let device = device_of(&path);
         let (sender, ended) = oneshot::channel();
-        tasks.spawn_thread("fuse", OnError::Log, move || drop(sender.send(session.run())))?;
+        tasks.spawn_thread("fuse", OnError::Log, move || {
+            let watchdog = device.filter(|_| is_watched).map(Watchdog::start);
+            if let Some(Err(error)) = &watchdog {
+                tracing::info!(%error, "cannot start the watchdog; if this mount is killed, run `umount --force` on it");
+            }
+            let result = session.run();
+            drop(watchdog);
+            drop(sender.send(result));
+        })?;
         Ok(Self { path, device, filesystem: None, unmounter, ended })
     }
 

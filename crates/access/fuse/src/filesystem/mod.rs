@@ -187,6 +187,10 @@ impl Filesystem {
         self.0.vfs.is_pinned()
     }
 
+    pub fn is_for_server(&self) -> bool {
+        self.0.is_for_server
+    }
+
     pub fn set_share(&self, share: &Export) {
         self.0.has_homes.store(share.homes, Ordering::Relaxed);
         self.0.has_bins.store(share.recycle_bin.is_some(), Ordering::Relaxed);
