@@ -239,6 +239,26 @@ fn mount_and_damage(fixture: &Fixture) {
 }
 
 #[test]
+fn copies_of_thin_images_from_a_mount_are_thin() {
+    if !can_mount() {
+        return;
+    }
+    let fixture = Fixture::new();
+    fixture.shell(
+        "mkdir -p tree; cd tree; truncate -s 20M image empty
+        for at in 1 9; do head -c 300000 /dev/urandom | dd of=image bs=1M seek=$at conv=notrunc; done
+        cp image full-end; echo end >> full-end",
+    );
+    fixture.put_and_back_up();
+    let _mounted = Mounted::new(&fixture);
+    fixture.shell(
+        "tar --sparse -C mnt/p/1/tree -cf archive image; test $(stat -c %s archive) -lt 1000000
+        tar -xOf archive | cmp - tree/image
+        cp -r mnt/p/1/tree copied; diff -r copied tree; test $(du -sk copied | cut -f1) -lt 2000",
+    );
+}
+
+#[test]
 fn mount_follows_a_prune() {
     if !can_mount() {
         return;

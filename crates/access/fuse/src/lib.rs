@@ -143,7 +143,11 @@ impl Mount {
         let config =
             config(&MountOptions { source, read_only: true, allow_other, suid: false, dev: false }, allow_other);
         let filesystem = Backups::new(repository, backups, allow_other, tasks.clone());
-        let serve = |path: PathBuf| Self::serve(fuser::Session::new(filesystem, &path, &config)?, path, false, tasks);
+        let serve = |path: PathBuf| {
+            let session = fuser::Session::new(filesystem.clone(), &path, &config)?;
+            filesystem.set_notifier(session.notifier());
+            Self::serve(session, path, false, tasks)
+        };
         let mounted = mount_point(path).and_then(serve);
         mounted.map_err(|source| MountError { path: path.to_owned(), source })
     }

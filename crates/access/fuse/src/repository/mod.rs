@@ -8,17 +8,17 @@ mod requests;
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use fuser::{Errno, FileAttr, FileHandle, Generation, INodeNo, ReplyDirectoryPlus};
+use fuser::{Errno, FileAttr, FileHandle, Generation, INodeNo, Notifier, ReplyDirectoryPlus};
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use repo::{Backup, BackupInfo, EntryRow, InodeRecord, RepoError, Repository, RowStream};
 use restore::browse::{BlockCache, FileReader};
 use runtime::Tasks;
-use types::{FileKind, Lin, Name, Timestamp};
+use types::{FileKind, Lin, Name, SPARSE_SIZE_MIN, Seek, Timestamp};
 
 use crate::convert;
 use crate::filesystem::Handles;
@@ -28,6 +28,8 @@ const LIN_BITS: u32 = 44;
 const LIN_MASK: u64 = (1 << LIN_BITS) - 1;
 /// Backups whose tables stay open.
 const OPEN_BACKUPS_MAX: usize = 4;
+/// Sparse files whose allocated bytes are remembered.
+const SPARSE_FILES_MAX: usize = 4096;
 
 type Result<T, E = Errno> = std::result::Result<T, E>;
 
@@ -41,6 +43,9 @@ struct State {
     top: BTreeMap<u64, TopInode>,
     open_backups: Cache<usize, Backup>,
     blocks: Arc<BlockCache>,
+    /// The allocated bytes of the sparse files that have been opened. Others count as full, or a listing would download their extents.
+    allocated: Cache<INodeNo, u64>,
+    notifier: OnceLock<Notifier>,
     files: Handles<Mutex<Arc<FileReader>>>,
     directories: Handles<tokio::sync::Mutex<Option<Cursor>>>,
     checks_permissions: bool,
@@ -121,12 +126,18 @@ impl Backups {
             backups,
             open_backups: Cache::new(OPEN_BACKUPS_MAX),
             blocks: BlockCache::new(tasks.clone()),
+            allocated: Cache::new(SPARSE_FILES_MAX),
+            notifier: OnceLock::new(),
             files: Handles::new(),
             directories: Handles::new(),
             checks_permissions,
             tasks,
             runtime: tokio::runtime::Handle::current(),
         }))
+    }
+
+    pub fn set_notifier(&self, notifier: Notifier) {
+        self.0.notifier.get_or_init(|| notifier);
     }
 }
 
@@ -172,7 +183,9 @@ impl State {
 
     async fn attr(&self, ino: INodeNo) -> Result<FileAttr> {
         let inode = self.inode(ino).await?;
-        Ok(convert::file_attr(ino, &inode.attributes(Lin(ino.0 & LIN_MASK)), inode.device()))
+        let mut attributes = inode.attributes(Lin(ino.0 & LIN_MASK));
+        attributes.allocated = self.allocated.get(&ino).unwrap_or(attributes.allocated);
+        Ok(convert::file_attr(ino, &attributes, inode.device()))
     }
 
     async fn lookup(&self, parent: INodeNo, name: &Name) -> Result<FileAttr> {
@@ -192,19 +205,42 @@ impl State {
 
     async fn open(&self, ino: INodeNo) -> Result<FileHandle> {
         let reader = self.reader(ino).await?;
+        // `cp` and `tar --sparse` look for holes only if the open file has fewer allocated bytes. A read reports any error.
+        if reader.size() > SPARSE_SIZE_MIN
+            && let Ok(allocated) = reader.allocated().await
+            && allocated < reader.size()
+            && let Some(notifier) = self.notifier.get()
+        {
+            self.allocated.insert(ino, allocated);
+            // This drops only the attributes, and so never waits. It fails only if the kernel has none.
+            let _ = notifier.inval_inode(ino, -1, 0);
+        }
         Ok(self.files.insert(Mutex::new(reader)))
     }
 
-    async fn read(&self, ino: INodeNo, handle: FileHandle, offset: u64, length: u32) -> Result<Vec<u8>> {
+    /// Uses the reader of an open file, and then a new one if the tables have been pruned.
+    async fn query_file<T, F>(&self, ino: INodeNo, handle: FileHandle, read: impl Fn(Arc<FileReader>) -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T, RepoError>>,
+    {
         let file = self.files.get(handle).map_err(convert::errno)?;
         let reader = Arc::clone(&*file.lock());
-        match reader.read(offset, length).await {
-            Ok(bytes) => return Ok(bytes),
+        match Box::pin(read(reader)).await {
+            Ok(value) => return Ok(value),
             Err(error) => self.recover(ino, error).await?,
         }
         let reader = self.reader(ino).await?;
         *file.lock() = Arc::clone(&reader);
-        reader.read(offset, length).await.map_err(io_error)
+        Box::pin(read(reader)).await.map_err(io_error)
+    }
+
+    async fn read(&self, ino: INodeNo, handle: FileHandle, offset: u64, length: u32) -> Result<Vec<u8>> {
+        self.query_file(ino, handle, move |reader| async move { reader.read(offset, length).await }).await
+    }
+
+    async fn seek(&self, ino: INodeNo, handle: FileHandle, offset: u64, what: Seek) -> Result<u64> {
+        let found = self.query_file(ino, handle, move |reader| async move { reader.seek(offset, what).await }).await?;
+        found.ok_or(Errno::ENXIO)
     }
 
     /// Returns a cursor at the start of a directory.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use fuser::{
     Errno, FileHandle, FopenFlags, Generation, INodeNo, InitFlags, KernelConfig, LockOwner, OpenFlags, ReplyAttr,
-    ReplyData, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyXattr, Request,
+    ReplyData, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLseek, ReplyOpen, ReplyXattr, Request,
 };
 use repo::InodeRecord;
 use runtime::OnError;
@@ -68,6 +68,12 @@ impl fuser::Filesystem for Backups {
         reply: ReplyData,
     ) {
         serve!(self, reply, |fs| fs.read(ino, fh, offset, size).await, |data| reply.data(&data));
+    }
+
+    fn lseek(&self, _: &Request, ino: INodeNo, fh: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) {
+        let what = convert::seek(whence).map_err(convert::errno);
+        let offset = u64::try_from(offset).map_err(|_| Errno::ENXIO);
+        serve!(self, reply, |fs| fs.seek(ino, fh, offset?, what?).await, |found| reply.offset(found.cast_signed()));
     }
 
     fn flush(&self, _: &Request, _: INodeNo, _: FileHandle, _: LockOwner, reply: ReplyEmpty) {

@@ -15,7 +15,7 @@ use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 use repo::{Backup, ExtentRecord, KeyedDigest, Location, ObjectNumber, OpenedSlot, RepoError};
 use runtime::{OnError, Tasks, blocking_future};
-use types::Lin;
+use types::{Lin, Seek};
 
 use crate::plan::Extent;
 use crate::{RestoreError, Result};
@@ -128,6 +128,22 @@ impl ExtentMap {
         let first = self.extents.partition_point(|extent| end_of(extent) <= range.start);
         self.extents.iter().skip(first).copied().take_while(move |(offset, _)| *offset < range.end)
     }
+
+    /// Returns the offset of the next data or hole from a covered offset on, or the end of what is covered.
+    fn seek(&self, offset: u64, what: Seek) -> u64 {
+        let mut following = self.overlapping(offset..u64::MAX);
+        if what == Seek::Data {
+            return following.next().map_or(self.covers.end, |(start, _)| start.max(offset));
+        }
+        let mut end = offset;
+        for extent in following {
+            if extent.0 > end {
+                break;
+            }
+            end = end_of(&extent);
+        }
+        end
+    }
 }
 
 /// A regular file in a backup, open for concurrent reads at any offset.
@@ -178,6 +194,31 @@ impl FileReader {
             target.split_at_mut(length).0.copy_from_slice(source.split_at(length).0);
         }
         Ok(bytes)
+    }
+
+    /// Returns the file's size in bytes.
+    pub const fn size(&self) -> u64 {
+        self.size
+    }
+
+    /// Returns the bytes that are not in holes. In a file with very many extents, the later holes count too.
+    pub async fn allocated(&self) -> Result<u64, RepoError> {
+        let map = Box::pin(self.map(0..1)).await?;
+        let listed: u64 = map.extents.iter().map(|(_, extent)| u64::from(extent.length)).sum();
+        Ok(listed.saturating_add(self.size.saturating_sub(map.covers.end)).min(self.size))
+    }
+
+    /// Returns the offset of the next data or hole at or after `offset`, if there is one. The end of the file counts as a hole.
+    pub async fn seek(&self, offset: u64, what: Seek) -> Result<Option<u64>, RepoError> {
+        let mut position = offset;
+        while position < self.size {
+            let map = Box::pin(self.map(position..position + 1)).await?;
+            position = map.seek(position, what);
+            if position < map.covers.end.min(self.size) {
+                return Ok(Some(position));
+            }
+        }
+        Ok((what == Seek::Hole && offset < self.size).then_some(self.size))
     }
 
     /// Returns an extent's offset in the file and its bytes.
