@@ -20,6 +20,8 @@ use crate::{ClusterError, Result};
 const PAGE: usize = 256;
 /// A view is used for no further region once this many extents have been read.
 const SURVEYED_MAX: u64 = 65_536;
+/// The files with several names that are remembered. On overflow they may be examined again.
+const LINKED_MAX: usize = 1 << 20;
 /// The attempts to store a batch, each in other placement groups.
 const ATTEMPTS: u32 = 3;
 
@@ -152,6 +154,8 @@ struct Walk {
     directories: Vec<(Lin, Option<Name>)>,
     /// The file that is being examined, and the offset to continue at.
     file: Option<(Lin, u64)>,
+    /// The files with several names that have been visited.
+    linked: BTreeSet<Lin>,
     /// The last file that was counted in the report.
     counted: Option<Lin>,
     /// `extents_after` lacks the extents of the moves that are not in a batch yet.
@@ -174,11 +178,7 @@ impl Walk {
             if let Some((lin, offset)) = self.file.take() {
                 planned.extend(self.examine(view, lin, offset)?);
             } else if let Some(lin) = self.unvisited.pop() {
-                match optional(view.attributes(lin))?.map(|attributes| attributes.kind) {
-                    Some(FileKind::Directory) => self.directories.push((lin, None)),
-                    Some(FileKind::File) => self.file = Some((lin, 0)),
-                    _ => {}
-                }
+                self.visit(view, lin)?;
             } else if let Some((directory, after)) = self.directories.pop() {
                 let entries = optional(view.read_directory(directory, after.as_ref(), PAGE))?.unwrap_or_default();
                 let last = entries.last().filter(|_| entries.len() == PAGE);
@@ -187,6 +187,19 @@ impl Walk {
             }
         }
         Ok(planned)
+    }
+
+    fn visit(&mut self, view: &View, lin: Lin) -> Result<()> {
+        let Some(attributes) = optional(view.attributes(lin))? else { return Ok(()) };
+        if self.linked.len() >= LINKED_MAX {
+            self.linked.clear();
+        }
+        if attributes.kind == FileKind::Directory {
+            self.directories.push((lin, None));
+        } else if attributes.kind == FileKind::File && (attributes.nlink <= 1 || self.linked.insert(lin)) {
+            self.file = Some((lin, 0));
+        }
+        Ok(())
     }
 
     /// Plans the rest of the region at `offset`, and finds the next that has data.

@@ -13,6 +13,28 @@ fn extents(cli: &Cli, path: &str) -> u64 {
     cli.json(&format!("fs defragment --dry-run {path}"))["extents_before"].as_u64().unwrap()
 }
 
+/// Creates `/vms/disk` with an extent for each piece.
+fn write_in_pieces(cli: &Cli, content: &[u8]) {
+    cli.ok("fs mkdir /vms");
+    for (index, piece) in content.chunks(PIECE).enumerate() {
+        cli.with_input(piece).ok(if index == 0 { "fs put - /vms/disk" } else { "fs append /vms/disk" });
+    }
+}
+
+#[test]
+fn file_with_several_names_is_rewritten_once() {
+    simulate(|| {
+        let cluster = Cluster::formed(1).unwrap();
+        let cli = cluster.cli(1);
+        write_in_pieces(&cli, &testkit::noise(1, 3 * PIECE));
+        cli.ok("fs ln /vms/disk /vms/link");
+        for command in ["fs defragment --dry-run /vms", "fs defragment /vms"] {
+            let report = cli.json(command);
+            assert!(report["rewritten_bytes"] == 3 * PIECE && report["extents_before"] == 3, "{report}");
+        }
+    });
+}
+
 #[test]
 fn command_exceeds_the_budget_and_says_what_that_costs() {
     simulate(|| {
@@ -21,10 +43,7 @@ fn command_exceeds_the_budget_and_says_what_that_costs() {
         fs::create_dir(cluster.path("repository")).unwrap();
         cli.add_site(&format!("file://{}", cluster.path("repository").display()));
         let content = testkit::noise(1, PIECES * PIECE);
-        cli.ok("fs mkdir /vms");
-        for (index, piece) in content.chunks(PIECE).enumerate() {
-            cli.with_input(piece).ok(if index == 0 { "fs put - /vms/disk" } else { "fs append /vms/disk" });
-        }
+        write_in_pieces(&cli, &content);
         sleep(Duration::from_secs(10));
         assert_eq!(extents(&cli, "/vms"), PIECES as u64, "first writes earn no budget");
         cli.all_ok(&[
@@ -63,10 +82,7 @@ fn defragmented_cluster() -> Cluster {
     let cli = cluster.cli(1).with_variables(&[("HOLDFAST_PASSPHRASE", PASSPHRASE.to_owned())]);
     fs::create_dir(cluster.path("repository")).unwrap();
     cli.add_site(&format!("file://{}", cluster.path("repository").display()));
-    cli.ok("fs mkdir /vms");
-    for (index, piece) in testkit::noise(1, 3 * PIECE).chunks(PIECE).enumerate() {
-        cli.with_input(piece).ok(if index == 0 { "fs put - /vms/disk" } else { "fs append /vms/disk" });
-    }
+    write_in_pieces(&cli, &testkit::noise(1, 3 * PIECE));
     cli.all_ok(&["policy create daily --site cloud /vms", "backup run daily", "snapshot create before"]);
     let report = cli.json("fs defragment /vms");
     assert!(report["rewritten_bytes"] == 3 * PIECE && report["extents_after"] == 1, "{report}");
