@@ -111,6 +111,11 @@ pub enum CliError {
     Partial { failed: u64, what: &'static str },
     #[error("cannot tier all of {path}: {reason}")]
     NotTiered { path: String, reason: String },
+    #[error(
+        "cannot defragment all of {path}: {} could not be read: run `holdfast status` to see why",
+        plural(*blocks, "block")
+    )]
+    NotDefragmented { path: String, blocks: u64 },
     /// Every upload failure was caused by a quota. Each has already been printed.
     #[error("{} could not be written: quota exceeded", plural(*failed, "file"))]
     OverQuota { failed: u64 },
@@ -284,7 +289,7 @@ impl CliError {
             Self::SiteInUse { .. } => (Exit::Conflict, ErrorCode::SiteInUse),
             Self::NotDrained { .. } => (Exit::Conflict, ErrorCode::NotDrained),
             Self::PromotionLost => (Exit::Conflict, ErrorCode::Restore),
-            Self::Partial { .. } | Self::IncompleteRecovery { is_damage: false, .. } => {
+            Self::Partial { .. } | Self::NotDefragmented { .. } | Self::IncompleteRecovery { is_damage: false, .. } => {
                 (Exit::Failed, ErrorCode::Partial)
             }
             Self::NotTiered { .. } => (Exit::Conflict, ErrorCode::NotTiered),
@@ -312,7 +317,7 @@ impl CliError {
     /// Returns whether the error affects only one file, so that a command can continue with the next.
     pub fn is_per_file(&self) -> bool {
         match self {
-            Self::Local { .. } | Self::NotTiered { .. } => true,
+            Self::Local { .. } | Self::NotTiered { .. } | Self::NotDefragmented { .. } => true,
             Self::Client(ClientError::Rejected { failure, .. }) => !matches!(
                 failure.kind,
                 ErrorKind::Unavailable | ErrorKind::NotLeader | ErrorKind::NoSpace | ErrorKind::Denied

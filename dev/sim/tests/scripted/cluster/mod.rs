@@ -10,7 +10,7 @@ pub mod damaged_metadata;
 mod data_directory;
 mod disk_commands;
 mod diverged;
-mod erasure;
+pub mod erasure;
 mod failing_disk;
 mod failures;
 pub mod format_level;

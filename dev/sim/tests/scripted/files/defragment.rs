@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use sim::cluster::{Cli, Cluster, PASSPHRASE, simulate, sleep};
 
+use crate::cluster::erasure::corrupt;
+
 /// Long enough for a block, so that appending it earns no budget.
 const PIECE: usize = 64 << 10;
 const PIECES: usize = 12;
@@ -32,6 +34,20 @@ fn file_with_several_names_is_rewritten_once() {
             let report = cli.json(command);
             assert!(report["rewritten_bytes"] == 3 * PIECE && report["extents_before"] == 3, "{report}");
         }
+    });
+}
+
+#[test]
+fn command_merges_what_it_can_read_and_fails_for_the_rest() {
+    simulate(|| {
+        let cluster = Cluster::formed(1).unwrap();
+        let cli = cluster.cli(1);
+        let content = testkit::noise(1, 3 * PIECE);
+        write_in_pieces(&cli, &content);
+        corrupt(&cluster, &content[1000..1032]);
+        let output = cli.exits(1, "fs defragment /vms");
+        assert!(output.stderr.contains("1 block could not be read"), "{output}");
+        assert_eq!(extents(&cli, "/vms"), 2);
     });
 }
 

@@ -46,7 +46,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     .await
 }
 
-/// Prints what a job has rewritten or would rewrite, and what that costs.
+/// Prints what a job has rewritten or would rewrite, and what that costs. Fails if it could not read everything.
 pub fn print_defragmented(job: &v1::Job, report: &v1::DefragmentReport, output: &mut Output) -> Result<()> {
     let path = printable(job.subject.as_bytes());
     let value = json!({
@@ -65,8 +65,8 @@ pub fn print_defragmented(job: &v1::Job, report: &v1::DefragmentReport, output: 
     let verb = if report.dry_run { "would rewrite" } else { "rewrote" };
     output.result(format!("{path}: {}", describe(report, verb)), &value)?;
     if report.unreadable_blocks > 0 {
-        let blocks = text::plural(report.unreadable_blocks, "block");
-        output.warn(format!("{path}: {blocks} could not be read, and stayed as they were"));
+        output.flush()?;
+        return Err(CliError::NotDefragmented { path, blocks: report.unreadable_blocks });
     }
     Ok(())
 }
