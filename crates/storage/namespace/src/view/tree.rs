@@ -1,6 +1,7 @@
 //! File and directory reads.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use bytes::Bytes;
 use types::{
@@ -20,8 +21,12 @@ use crate::storage::{KeyAndVersion, Read as _, ReadPoint, Rows, tree, version, v
 const TAILS_LENGTH_MAX: usize = 1 << 20;
 /// Maximum rows scanned per page, including orphans.
 const SEARCHED_MAX: usize = 65_536;
-/// Extents scanned for the allocated size of a file whose inode does not count it. The rest of the file counts as data.
+/// Extents scanned for the allocated size of a file whose inode does not count it.
 const STAT_EXTENTS_MAX: usize = 64;
+/// The rest of such a file is divided into this many parts, if they are at least this many bytes long. Each counts as data from its
+/// first extent on.
+const STAT_PARTS: u64 = 16;
+const STAT_PART_LENGTH_MIN: u64 = 64 << 20;
 
 /// A directory entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -109,11 +114,27 @@ impl View {
             StoredContent::Extents => {
                 let page = self.list_extents(lin, 0, STAT_EXTENTS_MAX)?;
                 let listed: u64 = page.extents.iter().map(|extent| extent.end() - extent.offset()).sum();
-                attributes.allocated = listed + page.next.map_or(0, |next| page.size.saturating_sub(next));
+                attributes.allocated = listed + self.allocated_at_most(lin, page.next.unwrap_or(page.size)..page.size)?;
             }
             _ => {}
         }
         Ok(attributes)
+    }
+
+    /// Returns an upper bound of the allocated bytes in a range. `cp` and `tar --sparse` find all holes once they know of one.
+    fn allocated_at_most(&self, lin: Lin, range: Range<u64>) -> Result<u64, Failure> {
+        let length = range.end.saturating_sub(range.start);
+        let part_length = length.div_ceil(STAT_PARTS);
+        if part_length < STAT_PART_LENGTH_MIN {
+            return Ok(length);
+        }
+        let mut allocated = 0;
+        for start in (0..STAT_PARTS).map(|part| range.start + part * part_length) {
+            let end = start.saturating_add(part_length).min(range.end);
+            let first = self.list_extents(lin, start, 0)?.next.unwrap_or(end);
+            allocated += end.saturating_sub(first);
+        }
+        Ok(allocated)
     }
 
     /// Returns the number of a file's extents, including tails, if its inode counts them. Shortly after a large truncation, it

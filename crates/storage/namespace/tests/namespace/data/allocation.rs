@@ -98,6 +98,19 @@ fn file_of_an_earlier_release_is_not_counted_until_it_is_emptied() {
 }
 
 #[test]
+fn thin_image_of_an_earlier_release_looks_thin_although_it_starts_with_many_extents() {
+    let (mut fixture, session) = Fixture::with_pool();
+    set_level(&mut fixture, 3);
+    let image = fixture.file(Lin::ROOT, "image");
+    let offsets = (0..100).map(|number| number * 4096).chain([TIB / 2, TIB - 4096]);
+    let extents = offsets.zip(1..).map(|(offset, number)| extent(session, number, offset, 4096)).collect();
+    fixture.write(image, Content::Extents(extents)).unwrap();
+    set_level(&mut fixture, 4);
+    let (allocated, extents) = counted(&fixture.view(), image);
+    assert!((102 * 4096..TIB / 4).contains(&allocated) && extents.is_none(), "{allocated} bytes, {extents:?} extents");
+}
+
+#[test]
 fn write_reports_the_last_change_that_was_no_rewrite() {
     let (mut fixture, session) = Fixture::with_pool();
     let lin = fixture.file(Lin::ROOT, "file");
