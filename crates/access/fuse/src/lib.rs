@@ -165,7 +165,12 @@ impl Mount {
         mounted.map_err(|source| MountError { path: path.to_owned(), source })
     }
 
-    fn serve<F: fuser::Filesystem>(mut session: fuser::Session<F>, path: PathBuf, is_watched: bool, tasks: &Tasks) -> io::Result<Self> {
+    fn serve<F: fuser::Filesystem>(
+        mut session: fuser::Session<F>,
+        path: PathBuf,
+        is_watched: bool,
+        tasks: &Tasks,
+    ) -> io::Result<Self> {
         let unmounter = session.unmount_callable();
         let device = device_of(&path);
         let (sender, ended) = oneshot::channel();

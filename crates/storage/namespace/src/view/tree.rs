@@ -114,7 +114,8 @@ impl View {
             StoredContent::Extents => {
                 let page = self.list_extents(lin, 0, STAT_EXTENTS_MAX)?;
                 let listed: u64 = page.extents.iter().map(|extent| extent.end() - extent.offset()).sum();
-                attributes.allocated = listed + self.allocated_at_most(lin, page.next.unwrap_or(page.size)..page.size)?;
+                attributes.allocated =
+                    listed + self.allocated_at_most(lin, page.next.unwrap_or(page.size)..page.size)?;
             }
             _ => {}
         }
