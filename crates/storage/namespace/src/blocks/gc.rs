@@ -11,19 +11,23 @@
 //!
 //! A cursor never misses a use. Trimming an extent only moves its start forward, and rows retained by a snapshot move
 //! to the history, which is searched last. Only a clone can add a use, and it cancels the search.
+//!
+//! A range that is overwritten before each snapshot has a version for each, and a search reads only a few of them. A byte that
+//! has left a mapping does not return to it. So if any version of a key uses the mapping, then so does the first that is not older
+//! than the block. Only a clone into a file with a history breaks that rule, and the searches for older blocks then skip nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use types::{BlockId, FreedReplica, NodeId, PgId};
+use types::{BlockId, FreedReplica, NodeId, PgId, Revision};
 
 use crate::blocks::location::location_of;
 use crate::blocks::mappings::decoded;
 use crate::error::Result;
 use crate::schema::family::Family;
-use crate::schema::keys::{FreedKey, KeyRange, MappingKey, next_key};
+use crate::schema::keys::{ContentKey, FreedKey, KeyRange, MappingKey, next_key};
 use crate::schema::rows::{BlockExtentRow, FreedRow, SearchRow, SearchTable};
 use crate::schema::tables::{Blocks, Extents, Freed, Pgs, References, Searches, Table as _, Versioned as _};
-use crate::storage::{Read as _, Rows, Transaction};
+use crate::storage::{Read as _, Rows, Transaction, history_key, split_history_key};
 
 /// Extent rows scanned per operation or deferred step.
 const ROWS_PER_STEP_MAX: usize = 4096;
@@ -31,6 +35,8 @@ const ROWS_PER_STEP_MAX: usize = 4096;
 const MAPPINGS_PER_STEP_MAX: usize = 4096;
 /// Saved searches resumed per step; each may free a block, which takes several lookups.
 const SEARCHES_PER_STEP_MAX: usize = 256;
+/// Scanning this many versions of a key costs about as much as a seek.
+const VERSIONS_SCANNED_MAX: usize = 8;
 
 /// A mapping and its search cursor.
 type Search = (MappingKey, SearchRow);
@@ -45,6 +51,34 @@ enum Found {
     TooMany(Vec<u8>),
 }
 
+/// Tells a search of the history which versions to skip.
+struct Skipper {
+    /// The birth of the block, or `None` to skip nothing.
+    block_born: Option<Revision>,
+    /// The head key of the last row, and how many of its versions have been read since the last seek.
+    key: Vec<u8>,
+    versions: usize,
+}
+
+impl Skipper {
+    /// Notes a row that does not use the mapping. Returns the key at which to go on, if a seek pays.
+    fn pass(&mut self, row: &[u8]) -> Result<Option<Vec<u8>>> {
+        let Some(block_born) = self.block_born else { return Ok(None) };
+        let (key, birth) = split_history_key::<Extents>(row)?;
+        if key != self.key {
+            key.clone_into(&mut self.key);
+            self.versions = 0;
+        }
+        self.versions += 1;
+        if self.versions < VERSIONS_SCANNED_MAX {
+            return Ok(None);
+        }
+        self.versions = 0;
+        let is_older = birth < block_born;
+        Ok(Some(if is_older { history_key(key, block_born) } else { next_key(&history_key(key, Revision(u64::MAX))) }))
+    }
+}
+
 /// One pass over an extent table, shared by searches sorted by start key.
 struct SharedScan<'a> {
     rows: &'a dyn Rows,
@@ -57,11 +91,15 @@ struct SharedScan<'a> {
 
 impl SharedScan<'_> {
     /// Searches a key range for a use of a mapping, decrementing `left` per row.
-    fn find(&mut self, mapping: MappingKey, range: &KeyRange, left: &mut usize) -> Result<Found> {
+    fn find(&mut self, mapping: MappingKey, range: &KeyRange, mut skipper: Skipper, left: &mut usize) -> Result<Found> {
+        let rest = |start| KeyRange { start, end: range.end.clone() };
         let known = self.read.range(range.start.clone()..);
         for (key, used) in known.take_while(|(key, _)| range.end.as_ref().is_none_or(|end| *key < end)) {
             if let Some(found) = examine(mapping, key, *used, left) {
                 return Ok(found);
+            }
+            if let Some(start) = skipper.pass(key)? {
+                return find_in_history(self.rows, mapping, rest(start), skipper, left);
             }
         }
         let ahead = KeyRange { start: range.start.clone().max(self.reached.clone()), end: range.end.clone() };
@@ -77,12 +115,41 @@ impl SharedScan<'_> {
             if let Some(found) = examine(mapping, &key, used, left) {
                 return Ok(found);
             }
+            if let Some(start) = skipper.pass(&key)? {
+                return find_in_history(self.rows, mapping, rest(start), skipper, left);
+            }
         }
         if let Some(end) = &range.end {
             self.reached.clone_from(end);
         }
         Ok(Found::Nothing)
     }
+}
+
+/// Continues a search that has begun to skip rows, which other searches may need.
+fn find_in_history(
+    rows: &dyn Rows,
+    mapping: MappingKey,
+    mut range: KeyRange,
+    mut skipper: Skipper,
+    left: &mut usize,
+) -> Result<Found> {
+    'seek: while !range.is_empty() {
+        for pair in rows.scan(Extents::HISTORY, range.clone()) {
+            let pair = pair?;
+            let key = pair.0.clone();
+            let used = decoded(Extents::HISTORY, Ok(pair))?.map(|found| found.mapping);
+            if let Some(found) = examine(mapping, &key, used, left) {
+                return Ok(found);
+            }
+            if let Some(start) = skipper.pass(&key)? {
+                range.start = start;
+                continue 'seek;
+            }
+        }
+        break;
+    }
+    Ok(Found::Nothing)
 }
 
 /// Examines one row and returns the outcome if it ends the search.
@@ -111,12 +178,17 @@ impl Transaction<'_> {
 
     /// Frees the blocks that lost their last use in this operation, deferring searches beyond the limits.
     pub fn free_unused_blocks(&mut self) -> Result<()> {
+        if self.progress.last_clone_over_history.is_none() && self.has_level_4()? {
+            // Release 0.4.0 kept no record of its clones.
+            self.progress.last_clone_over_history = Some(self.revision());
+        }
         let mut searches = Vec::new();
-        for (mapping, BlockExtentRow { pg, block_length, .. }) in std::mem::take(&mut self.released) {
+        for (mapping, BlockExtentRow { pg, block_length, block_born, .. }) in std::mem::take(&mut self.released) {
             if self.is_searched(&mapping)? {
                 continue;
             }
-            let search = SearchRow { pg, block_length, searched: SearchTable::Head, from: Vec::new() };
+            let block_born = self.has_level_4()?.then_some(block_born);
+            let search = SearchRow { pg, block_length, searched: SearchTable::Head, from: Vec::new(), block_born };
             if searches.len() < MAPPINGS_PER_STEP_MAX {
                 searches.push((mapping, search));
             } else {
@@ -124,6 +196,15 @@ impl Transaction<'_> {
             }
         }
         self.search(searches)
+    }
+
+    /// Must follow each clone into a file, once the extents that it replaces have been dropped.
+    pub fn note_clone_into(&mut self, content: ContentKey) -> Result<()> {
+        let is_tracked = self.progress.last_clone_over_history.is_some();
+        if is_tracked && self.scan(Extents::HISTORY, KeyRange::of(content)).next().transpose()?.is_some() {
+            self.progress.last_clone_over_history = Some(self.revision());
+        }
+        Ok(())
     }
 
     /// Resumes a batch of saved searches.
@@ -164,7 +245,10 @@ impl Transaction<'_> {
         let in_head = |(_, search): &Search| search.searched == SearchTable::Head;
         let (head, mut history): (Vec<_>, Vec<_>) = searches.into_iter().partition(in_head);
         for (mapping, search) in self.search_family(Extents::FAMILY, head, &mut left)? {
-            history.push((mapping, SearchRow { searched: SearchTable::History, from: Vec::new(), ..search }));
+            // This passes the older versions of the first key even if they are tombstones.
+            let first = search.block_born.map(|born| history_key(&mapping.range(search.block_length).start, born));
+            let from = first.unwrap_or_default();
+            history.push((mapping, SearchRow { searched: SearchTable::History, from, ..search }));
         }
         let unused = self.search_family(Extents::HISTORY, history, &mut left)?;
         let mut references = self.references_of(unused.iter().map(|(mapping, _)| *mapping).collect())?;
@@ -190,8 +274,11 @@ impl Transaction<'_> {
         let mut unused = Vec::new();
         let mut unfinished = Vec::new();
         let mut scan = SharedScan { rows: &*self, family, read: BTreeMap::new(), reached: Vec::new() };
+        let last_clone = self.progress.last_clone_over_history.filter(|_| family == Extents::HISTORY);
         for (mapping, search) in searches {
-            match scan.find(mapping, &rows_left(&mapping, &search), left)? {
+            let block_born = search.block_born.filter(|born| last_clone.is_some_and(|clone| clone < *born));
+            let skipper = Skipper { block_born, key: Vec::new(), versions: 0 };
+            match scan.find(mapping, &rows_left(&mapping, &search), skipper, left)? {
                 Found::Use => {}
                 Found::Nothing => unused.push((mapping, search)),
                 Found::TooMany(from) => unfinished.push((mapping, SearchRow { from, ..search })),

@@ -73,7 +73,7 @@ impl Transaction<'_> {
         Ok(row.row.weight())
     }
 
-    /// Inserts a cloned extent and records both mappings of its block.
+    /// Inserts a cloned extent and records both mappings of its block. The operation must then call [`Self::note_clone_into`].
     pub fn share(&mut self, from: MappingKey, key: ExtentKey, row: BlockExtentRow) -> Result<()> {
         let to = MappingKey::of(key, &row);
         self.add_mapping(from, to);

@@ -151,6 +151,7 @@ fn share(tx: &mut Transaction<'_>, clone: &CloneRange, target: &mut Inode, sourc
             tx.share(MappingKey::of(key, old), to, row)?;
         }
     }
+    tx.note_clone_into(content)?;
     Ok(done)
 }
 

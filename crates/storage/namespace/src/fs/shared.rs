@@ -32,6 +32,7 @@ pub fn import(tx: &mut Transaction<'_>, lin: Lin, extents: &[SharedExtent]) -> R
         tx.clear_range(content, &truncations, FileRange { start: offset, end }, EXTENTS_MAX)?;
         tx.share(mapping, ExtentKey { content, offset }, BlockExtentRow { length, block_offset, ..source })?;
     }
+    tx.note_clone_into(content)?;
     tx.save_without_ctime(inode, ChangeFlags::CONTENT)?;
     if extents.iter().any(|shared| shared.source.lin != lin) {
         tx.check_placement_later(lin)?;

@@ -53,7 +53,7 @@ fn detects_invalid_search() {
     let pg = PgId(1);
     let block_length = 5000;
     let put = |rows: &mut Rows<'_>, mapping: &MappingKey, searched, from| {
-        rows.put::<Searches>(mapping, &SearchRow { pg, block_length, searched, from });
+        rows.put::<Searches>(mapping, &SearchRow { pg, block_length, searched, from, block_born: None });
     };
     let history = |rows: &mut Rows<'_>| put(rows, &mapping, SearchTable::History, Vec::new());
     fixture.assert_detects(history, Family::Search, "search skipped a use of the block");

@@ -365,6 +365,9 @@ pub struct SearchRow {
     pub searched: SearchTable,
     /// The key to resume from; empty at the start of a table.
     pub from: Vec<u8>,
+    /// The birth of the block, from format level 4.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub block_born: Option<Revision>,
 }
 
 /// The extent tables, in search order.
@@ -495,6 +498,10 @@ pub struct ProgressRow {
     /// The revision that last gave up a block, unless an earlier release did. A rollback does not restore it.
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
     pub last_loss: Revision,
+    /// No later revision has cloned extents into a content generation that had rows in the history. `None` if that is unknown.
+    /// A rollback does not restore it.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub last_clone_over_history: Option<Revision>,
 }
 
 /// The last ids allocated from the sequences that users see. Each sequence starts at 1 and never reuses an id.

@@ -1,9 +1,11 @@
 //! The rows that work reads must grow no faster than the number of snapshots, or of a file's hard links.
 
-use namespace::{Family, Need, SpaceWalk};
-use types::{Change, Content, Credentials, Lin, Operation, RenameMode, SnapshotId, Subject, XattrMode};
+use std::collections::BTreeSet;
 
-use crate::fixture::{Fixture, attributes, extent, name, rename, rows_scanned};
+use namespace::{Family, Need, SpaceWalk};
+use types::{Change, CloneRange, Content, Credentials, Lin, Operation, RenameMode, SnapshotId, Subject, XattrMode};
+
+use crate::fixture::{Fixture, attributes, extent, freed, name, rename, rows_scanned};
 
 /// Asserts that four times the size costs about four times as much, and not sixteen.
 #[track_caller]
@@ -66,6 +68,70 @@ fn taking_and_deleting_snapshots_is_linear() {
         };
         count + rows_scanned(work)
     });
+}
+
+#[test]
+fn deleting_the_snapshots_of_an_overwritten_file_is_linear() {
+    assert_linear(|count| {
+        let (mut fixture, _, snapshots) = overwritten_file(count);
+        let rows = rows_scanned(|| snapshots.into_iter().for_each(|id| _ = fixture.drop_snapshot(id, 100)));
+        assert_eq!(BTreeSet::from_iter(freed(&fixture)), (0..count - 1).collect());
+        fixture.check();
+        rows
+    });
+}
+
+#[test]
+fn cost_of_an_overwrite_does_not_grow_with_the_snapshots() {
+    assert_linear(|count| {
+        let (mut fixture, file, _) = overwritten_file(count);
+        let session = fixture.open_session();
+        let overwrite =
+            |number| _ = attributes(fixture.write(file, Content::Extents(vec![extent(session, number, 0, 1000)])));
+        count + rows_scanned(|| (0..count).for_each(overwrite))
+    });
+}
+
+/// Each block loses its two halves in turn, so the searches meet many versions of several keys.
+#[test]
+fn skipping_versions_misses_no_use_of_a_block() {
+    const COUNT: u64 = 60;
+    let (mut fixture, session) = Fixture::with_pool();
+    let file = fixture.file(Lin::ROOT, "file");
+    let snapshots = take_snapshots(&mut fixture, COUNT, |fixture, number| {
+        let new = if number % 2 == 0 { extent(session, number, 0, 2000) } else { extent(session, number, 0, 1000) };
+        attributes(fixture.write(file, Content::Extents(vec![new])));
+    });
+    // A large block is also seen by the next snapshot, at its second key.
+    for number in (0..COUNT - 2).rev().filter(|number| number % 2 == 0) {
+        fixture.drop_snapshot(snapshots[number as usize], 100);
+        assert!(!freed(&fixture).contains(&number), "block {number} is in use");
+        if number % 8 == 0 {
+            fixture.drop_snapshot(snapshots[number as usize + 1], 100);
+            assert!(freed(&fixture).contains(&number), "block {number} is unused");
+        }
+    }
+    fixture.check();
+}
+
+#[test]
+fn block_that_a_clone_has_brought_back_outlives_its_first_snapshot() {
+    let (mut fixture, session) = Fixture::with_pool();
+    let file = fixture.file(Lin::ROOT, "file");
+    let overwrite = |fixture: &mut Fixture, number| {
+        attributes(fixture.write(file, Content::Extents(vec![extent(session, number, 0, 4096)])));
+    };
+    let first = take_snapshots(&mut fixture, 30, overwrite)[0];
+    let snapshot = Some(first);
+    let back = CloneRange { from: file, snapshot, from_offset: 0, to: file, to_offset: 0, length: 4096, mtime: None };
+    fixture.change(Change::Clone(back)).unwrap();
+    let last = fixture.snapshot("with the clone").id;
+    overwrite(&mut fixture, 30);
+    fixture.drop_snapshot(first, 100);
+    assert!(freed(&fixture).is_empty());
+    fixture.check();
+    fixture.drop_snapshot(last, 100);
+    assert_eq!(freed(&fixture), [0]);
 }
 
 #[test]
