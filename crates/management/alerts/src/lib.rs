@@ -206,10 +206,12 @@ fn of_node_certificate(status: &v1::NodeStatus, is_alone: bool, now: Timestamp) 
 
 fn of_listener_certificates(status: &v1::NodeStatus, now: Timestamp) -> Vec<v1::Alert> {
     let alert = |v1::ListenerCertificate { listener, expiry_time }: &v1::ListenerCertificate| {
-        let expires = Timestamp { seconds: expiry_time.as_ref()?.seconds, nanoseconds: 0 };
         let node = &status.node.as_ref()?.name;
-        let summary =
-            expiry(text!("the {} listener of node {}", Span::value(listener), Span::node(node)), expires, now);
+        let owner = text!("the {} listener of node {}", Span::value(listener), Span::node(node));
+        let summary = match expiry_time {
+            Some(time) => expiry(owner, Timestamp { seconds: time.seconds, nanoseconds: 0 }, now),
+            None => text!("The certificate of {} cannot be loaded, for the reason in that node's log.", owner),
+        };
         let alert = AlertCode::ListenerCertificateExpiring.alert(&format!("{node}:{listener}"), summary);
         Some(alert.with_remedies([Remedy::replace_listener_certificate(node)]))
     };

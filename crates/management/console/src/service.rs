@@ -65,8 +65,8 @@ pub enum StartError {
     /// The bound address cannot be read.
     #[error("cannot read the console's address: {0}")]
     Address(#[from] std::io::Error),
-    /// The certificate or key is unusable.
-    #[error("console.certificate: {0}")]
+    /// The self-signed certificate is unusable.
+    #[error("cannot use the console's self-signed certificate: {0}")]
     Tls(#[from] TlsError),
 }
 
@@ -130,7 +130,7 @@ async fn serve(config: &Config, environment: Environment) -> Result<Running, Sta
     let is_self_signed = configured.is_none();
     let (files, certificate_path) = (environment.files.clone(), environment.certificate_path.clone());
     let load = move || match configured {
-        Some((certificate, key)) => Tls::load(&files, &certificate, &key).map(Some),
+        Some((certificate, key)) => Ok(Some(Tls::load(&files, &certificate, &key))),
         None if is_loopback => Ok(None),
         None => Tls::self_signed(&files, &certificate_path, subject.trim_matches(['[', ']'])).map(Some),
     };

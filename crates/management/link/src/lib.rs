@@ -21,4 +21,4 @@ mod token;
 
 pub use api::{Actor, Links};
 pub use config::Config;
-pub use server::{CONNECTIONS_MAX, Context, ListenError, Listener};
+pub use server::{CONNECTIONS_MAX, Context, Listener};

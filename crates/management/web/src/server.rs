@@ -154,7 +154,8 @@ async fn serve_connection(stream: TcpStream, client: Client, tls: Option<Tls>, r
     if first_bytes.first() != Some(&TLS_HANDSHAKE) {
         return serve_requests(stream, client, Router::new().fallback(redirect_to_https)).await;
     }
-    let stream = Clock::real().timeout(HEADER_TIMEOUT, tls.acceptor().accept(stream)).await.map_err(timed_out)??;
+    let acceptor = tls.acceptor().ok_or_else(|| std::io::Error::other("no certificate has been loaded"))?;
+    let stream = Clock::real().timeout(HEADER_TIMEOUT, acceptor.accept(stream)).await.map_err(timed_out)??;
     serve_requests(stream, client, router).await
 }
 

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use runtime::{FileError, Files};
+use runtime::{FileError, Files, error_chain};
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -19,7 +19,8 @@ pub struct Tls(Arc<Shared>);
 struct Shared {
     certificate_path: PathBuf,
     key_path: PathBuf,
-    current: watch::Sender<Loaded>,
+    /// `None` until the files have been usable once.
+    current: watch::Sender<Option<Loaded>>,
 }
 
 /// The contents of the files at one time.
@@ -67,43 +68,53 @@ impl Loaded {
 impl Tls {
     /// Reads a PEM certificate chain, leaf first, and a PEM private key. Blocks the calling thread.
     ///
-    /// # Errors
-    /// Either is unreadable or malformed, or they do not match.
-    pub fn load(files: &Files, certificate: &Path, key: &Path) -> Result<Self, TlsError> {
-        let current = watch::Sender::new(Loaded::read(files, certificate, key)?);
-        Ok(Self(Arc::new(Shared { certificate_path: certificate.to_owned(), key_path: key.to_owned(), current })))
+    /// Another program renews the files, and its failure must not keep a node from starting. So if they are unusable, this logs the
+    /// reason, and the listener closes all connections until [`Self::reload`] succeeds.
+    pub fn load(files: &Files, certificate: &Path, key: &Path) -> Self {
+        let log = |error: &TlsError| {
+            let (certificate, key, error) = (certificate.display(), key.display(), error_chain(error));
+            tracing::error!(%certificate, %key, error, "cannot load a listener's certificate; refusing its connections");
+        };
+        Self::new(certificate, key, Loaded::read(files, certificate, key).inspect_err(log).ok())
+    }
+
+    fn new(certificate: &Path, key: &Path, loaded: Option<Loaded>) -> Self {
+        let current = watch::Sender::new(loaded);
+        Self(Arc::new(Shared { certificate_path: certificate.to_owned(), key_path: key.to_owned(), current }))
     }
 
     /// Reads the files again, and returns whether the chain has changed. Later handshakes use the new one, and open
     /// connections are not affected. `is_valid` says whether a DER certificate is valid now. Blocks the calling thread.
     ///
     /// # Errors
-    /// As for [`Self::load`], or the new certificate is not valid although the previous one is. That then stays in use.
+    /// A file is unreadable or malformed, they do not match, or the new certificate is not valid although the previous one is.
+    /// That then stays in use.
     pub fn reload(&self, files: &Files, is_valid: impl Fn(&[u8]) -> bool) -> Result<bool, TlsError> {
         let Shared { certificate_path, key_path, current } = &*self.0;
         let loaded = Loaded::read(files, certificate_path, key_path)?;
-        let has_changed = loaded.chain != current.borrow().chain;
+        let has_changed = current.borrow().as_ref().is_none_or(|previous| previous.chain != loaded.chain);
         if has_changed {
-            if !is_valid(&loaded.leaf) && is_valid(&self.certificate()) {
+            if !is_valid(&loaded.leaf) && self.certificate().is_some_and(|previous| is_valid(&previous)) {
                 return Err(invalid("certificate", "it has expired, or is not valid yet"));
             }
-            current.send_replace(loaded);
+            current.send_replace(Some(loaded));
         }
         Ok(has_changed)
     }
 
-    /// Returns the leaf certificate in DER.
-    pub fn certificate(&self) -> Vec<u8> {
-        self.0.current.borrow().leaf.to_vec()
+    /// Returns the leaf certificate in DER, if one has been loaded.
+    pub fn certificate(&self) -> Option<Vec<u8>> {
+        self.0.current.borrow().as_ref().map(|loaded| loaded.leaf.to_vec())
     }
 
-    /// Returns the SHA-256 digest of the leaf certificate in hexadecimal, as browsers show it.
+    /// Returns the SHA-256 digest of the leaf certificate in hexadecimal, as browsers show it. It is empty without one.
     pub fn fingerprint(&self) -> String {
-        hex::encode(ring::digest::digest(&ring::digest::SHA256, &self.certificate()))
+        let digest = |leaf: Vec<u8>| hex::encode(ring::digest::digest(&ring::digest::SHA256, &leaf));
+        self.certificate().map(digest).unwrap_or_default()
     }
 
-    pub(crate) fn acceptor(&self) -> TlsAcceptor {
-        self.0.current.borrow().acceptor.clone()
+    pub(crate) fn acceptor(&self) -> Option<TlsAcceptor> {
+        self.0.current.borrow().as_ref().map(|loaded| loaded.acceptor.clone())
     }
 
     /// Reads a certificate and key from one file, which is first created with a self-signed certificate for `host` if it
@@ -115,6 +126,6 @@ impl Tls {
             let rcgen::CertifiedKey { cert, signing_key } = generated.map_err(|error| invalid("host name", error))?;
             files.write_atomic(path, [cert.pem(), signing_key.serialize_pem()].concat().as_bytes(), 0o600)?;
         }
-        Self::load(files, path, path)
+        Ok(Self::new(path, path, Some(Loaded::read(files, path, path)?)))
     }
 }

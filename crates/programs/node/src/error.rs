@@ -34,8 +34,6 @@ pub enum NodeError {
     Runtime { source: std::io::Error },
     #[error(transparent)]
     Net(#[from] NetError),
-    #[error(transparent)]
-    Link(#[from] link::ListenError),
     #[error("{0}")]
     Console(console::StartError),
     #[error("the {server} server failed: {source}")]
@@ -173,7 +171,6 @@ impl From<NodeError> for Failure {
             NodeError::Telemetry(_)
             | NodeError::Lock(_)
             | NodeError::Runtime { .. }
-            | NodeError::Link(_)
             | NodeError::Server { .. }
             | NodeError::RestartForRepair
             | NodeError::FirstNodeId { .. }

@@ -20,7 +20,6 @@ use cluster::{ClusterError, ReplicatedState};
 use gateway::Gateway;
 use runtime::net::{NetError, TcpListener};
 use runtime::{Clock, Files, OnError, Seed, Tasks, blocking};
-use thiserror::Error;
 use tokio::sync::Semaphore;
 use types::{Auditor, Observation, Principal};
 
@@ -35,17 +34,6 @@ pub const CONNECTIONS_MAX: usize = 512;
 /// How long shutdown waits for responses, and then for their figures to be stored.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The listener cannot start.
-#[derive(Debug, Error)]
-pub enum ListenError {
-    /// The port cannot be bound.
-    #[error(transparent)]
-    Net(#[from] NetError),
-    /// The certificate or its key is unusable.
-    #[error("share.certificate: {0}")]
-    Tls(#[from] web::TlsError),
-}
 
 /// The handles of a cluster member that a [`Listener`] uses.
 pub struct Context {
@@ -72,10 +60,10 @@ pub struct Listener {
 
 impl Listener {
     /// Loads the certificate and binds the port.
-    pub async fn bind(config: Config, files: Files) -> Result<Self, ListenError> {
+    pub async fn bind(config: Config, files: Files) -> Result<Self, NetError> {
         let paths = config.certificate.clone().zip(config.key.clone());
-        let load = move || paths.map(|(certificate, key)| web::Tls::load(&files, &certificate, &key)).transpose();
-        let tls = blocking(load).await?;
+        let load = move || paths.map(|(certificate, key)| web::Tls::load(&files, &certificate, &key));
+        let tls = blocking(load).await;
         Ok(Self { socket: runtime::net::listen(config.listen).await?, config, tls })
     }
 

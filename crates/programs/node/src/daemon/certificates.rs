@@ -37,13 +37,13 @@ impl ListenerCertificates {
                 Ok(true) => tracing::info!(listener, sha256 = tls.fingerprint(), "loaded a new certificate"),
                 Err(error) => tracing::error!(
                     error = error_chain(&error),
-                    "cannot reload {listener}.certificate and {listener}.key; still serving the previous certificate"
+                    "cannot reload {listener}.certificate and {listener}.key; still serving the previous certificate, if any"
                 ),
             }
         }
     }
 
-    /// Returns the check through which the node's status names the certificates that expire.
+    /// Returns the check through which the node's status names the certificates that expire. One that could not be loaded has no time.
     pub fn expiry_check(&self) -> ExpiryCheck {
         let certificates = self.clone();
         Box::new(move |now| certificates.expiring(now))
@@ -51,11 +51,11 @@ impl ListenerCertificates {
 
     fn expiring(&self, now: Timestamp) -> Vec<v1::ListenerCertificate> {
         let describe = |Entry { listener, tls }: &Entry| {
-            let Validity { not_before, not_after } = Validity::of_certificate(&tls.certificate()).ok()?;
-            auth::is_expiring(not_after, not_after.seconds_after(not_before), now).then(|| v1::ListenerCertificate {
-                listener: (*listener).to_owned(),
-                expiry_time: Some(not_after.into()),
-            })
+            let listener = (*listener).to_owned();
+            let Some(der) = tls.certificate() else { return Some(v1::ListenerCertificate { listener, expiry_time: None }) };
+            let Validity { not_before, not_after } = Validity::of_certificate(&der).ok()?;
+            auth::is_expiring(not_after, not_after.seconds_after(not_before), now)
+                .then(|| v1::ListenerCertificate { listener, expiry_time: Some(not_after.into()) })
         };
         self.0.lock().iter().filter_map(describe).collect()
     }

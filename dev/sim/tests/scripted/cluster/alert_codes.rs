@@ -251,6 +251,32 @@ fn expiring_certificates_of_listeners_are_sent_until_their_files_are_replaced() 
 }
 
 #[test]
+fn node_starts_although_the_certificates_of_its_listeners_are_unusable() {
+    simulate(|| {
+        let cluster = Cluster::start_prepared(1, |node| {
+            node.configure(PROMPT_ALERTS).unwrap();
+            // The other file is missing.
+            fs::write(node.dir().join("console.pem"), "").unwrap();
+            for (listener, port) in LISTENERS.into_iter().zip(free_ports(2).unwrap()) {
+                let files = format!("certificate = '{listener}.pem'\nkey = '{listener}.pem'");
+                node.configure(&format!("[{listener}]\nlisten = '127.0.0.1:{port}'\n{files}\n")).unwrap();
+            }
+        });
+        let cluster = cluster.unwrap();
+        cluster.form().unwrap();
+        let webhook = Webhook::subscribe(&cluster.cli(1), "hook");
+        for listener in LISTENERS {
+            let alert = webhook.wait_for("firing", &format!("listener_certificate_expiring n1:{listener}"));
+            assert!(alert["summary"].as_str().unwrap().contains("cannot be loaded"), "{alert}");
+            write_certificate(&cluster.path(&format!("n1/{listener}.pem")), 12, 31);
+        }
+        for listener in LISTENERS {
+            webhook.wait_for("resolved", &format!("listener_certificate_expiring n1:{listener}"));
+        }
+    });
+}
+
+#[test]
 fn certificate_of_a_listener_is_not_replaced_before_the_next_is_valid() {
     simulate(|| {
         let port = free_ports(1).unwrap()[0];
