@@ -206,7 +206,10 @@ fn check_smb_audit_of_inner_export(cli: &Cli, host: IpAddr, bob: Share<'_>) {
     assert_eq!(actor_of(cli, "--path /office/smb/inner --action read"), format!("bob {host} smb"));
     let outer = cli.rows("audit --files --path /office/native/outer --action read");
     assert!(outer.iter().all(|row| row["gap"] == true), "{outer:?}");
-    cli.all_ok(&["export update office --audit-reads", "export delete inner", "fs rm /office/native/outer"]);
+    // The name by which he has read the file belongs to another one a moment later.
+    bob.ok("put ransom.txt smb/ledger; hardlink smb/ledger native/alias; get native/alias copy; rename native/outer native/alias -f");
+    assert_eq!(actor_of(cli, "--path /office/smb/ledger --action read"), format!("bob {host} smb"));
+    cli.all_ok(&["export update office --audit-reads", "export delete inner", "fs rm /office/native/alias"]);
 }
 
 /// Each command ends Bob's connection, which closes the file that he holds.

@@ -54,6 +54,9 @@ pub trait ServerClients: Send + Sync {
     /// Announces that a client copies from a file without reading it through the server.
     fn note_copy(&self, client: Relay, source: types::Lin);
 
+    /// Announces that a client has opened a file with several names for reading. The name that it has used may soon be another file's.
+    fn note_linked_open(&self, client: Relay, file: types::Lin);
+
     /// Announces a read or a write of this many bytes.
     fn note_transfer(&self, bytes: usize);
 }

@@ -3,7 +3,8 @@
 //! The module `full_audit` names the client and the file, but its error is an `errno` that an earlier call may have left. So a denial is
 //! a failure in `full_audit`, followed by a reply with `NT_STATUS_ACCESS_DENIED` from the same process.
 //!
-//! The log does not name the source of a copy on the server, so the mounts report those.
+//! The log does not name the source of a copy on the server, so the mounts report those. They also report who opens a file with
+//! several hard links, because the name in the log may belong to another file by the time it is looked up.
 //!
 //! A client cannot forge a line with a line break in a name, because Samba indents every line that has no header.
 
@@ -96,11 +97,13 @@ pub struct Accesses {
     reads: BTreeSet<Access>,
     /// The sources of copies on the server.
     copies: Vec<FileAccess>,
+    /// The files with several hard links that were opened for reading, in any share.
+    linked: Vec<FileAccess>,
 }
 
 impl Accesses {
     pub fn is_empty(&self) -> bool {
-        self.denials.is_empty() && self.reads.is_empty() && self.copies.is_empty()
+        self.denials.is_empty() && self.reads.is_empty() && self.copies.is_empty() && self.linked.is_empty()
     }
 
     /// Returns what the file audit should record. A share that only contains an export which audits reads reports all of
@@ -111,18 +114,23 @@ impl Accesses {
                 self.reads.insert(read);
             }
         }
+        for open in std::mem::take(&mut self.linked) {
+            if view.audits_reads_of(open.lin)? {
+                self.linked.push(open);
+            }
+        }
         Ok(self.into_file_accesses(directory))
     }
 
     fn into_file_accesses(self, directory: &Directory) -> Vec<FileAccess> {
         let denials = self.denials.into_iter().map(|access| access.into_file_access(true, directory));
         let reads = self.reads.into_iter().map(|access| access.into_file_access(false, directory));
-        denials.chain(reads).chain(self.copies).collect()
+        denials.chain(reads).chain(self.copies).chain(self.linked).collect()
     }
 }
 
 /// Returns whether the reads of a path below `root` are audited. A file in a snapshot counts as the live file with its path.
-/// One that is gone is audited, because it may have been a hard link into an export that audits reads.
+/// One that is gone is audited, because it may have been in an export that audits reads.
 fn is_audited(view: &View, root: Lin, path: &[u8]) -> Result<bool, Failure> {
     let mut lin = root;
     let mut names = path_components(path);
@@ -230,6 +238,14 @@ fn remember(files: &mut HashMap<u32, Access>, process: u32, access: Access) {
     files.insert(process, access);
 }
 
+fn add_read(reads: &mut Vec<FileAccess>, client: Relay, lin: Lin) {
+    let actor = Actor { principal: None, origin: client.origin() };
+    let access = FileAccess { actor, is_denied: false, lin, below: Vec::new().into() };
+    if reads.len() < ACCESSES_MAX && reads.last() != Some(&access) {
+        reads.push(access);
+    }
+}
+
 /// The reader of the FIFO.
 #[derive(Clone, Default)]
 pub struct AuditLog(Arc<Mutex<Parser>>);
@@ -258,12 +274,15 @@ impl AuditLog {
 
     /// Records a copy on the server as a read of its source, if the share audits reads.
     pub fn note_copy(&self, mount_point: &str, client: Relay, lin: Lin) {
-        let actor = Actor { principal: None, origin: client.origin() };
-        let access = FileAccess { actor, is_denied: false, lin, below: Vec::new().into() };
-        let Parser { audited, found: Accesses { copies, .. }, .. } = &mut *self.0.lock();
-        if audited.contains(mount_point) && copies.len() < ACCESSES_MAX && copies.last() != Some(&access) {
-            copies.push(access);
+        let Parser { audited, found, .. } = &mut *self.0.lock();
+        if audited.contains(mount_point) {
+            add_read(&mut found.copies, client, lin);
         }
+    }
+
+    /// Records the opening of a hard-linked file as a read, if one of its names is in an export that audits reads.
+    pub fn note_linked_open(&self, client: Relay, lin: Lin) {
+        add_read(&mut self.0.lock().found.linked, client, lin);
     }
 
     /// Returns the accesses since the last call, and logs the errors since then.

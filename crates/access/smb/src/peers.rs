@@ -235,6 +235,10 @@ impl fuse::ServerClients for Peers {
         self.audit.note_copy(&self.mount_point, client, source);
     }
 
+    fn note_linked_open(&self, client: Relay, file: Lin) {
+        self.audit.note_linked_open(client, file);
+    }
+
     fn note_transfer(&self, bytes: usize) {
         self.affinity.iter().for_each(|affinity| affinity.note_transfer(bytes));
     }

@@ -138,6 +138,12 @@ impl State {
         }
         self.vfs.check_open(node, wanted).await?;
         let (stat, handle) = self.vfs.open(node, mode).await?;
+        if stat.attributes.nlink > 1
+            && wanted.contains(Permissions::READ)
+            && let Some((clients, client)) = self.clients.as_ref().zip(handle.opener().and_then(|opener| opener.relay))
+        {
+            clients.note_linked_open(client, node.lin);
+        }
         let opened = self.opened(stat, handle, flags);
         let ino = self.numbers.number(node)?;
         self.revalidate(ino, &opened.stat).await;
