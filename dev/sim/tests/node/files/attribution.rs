@@ -243,11 +243,40 @@ fn files_beside_those_that_a_mount_reads_are_not_audited_as_read() {
             }
         };
         user(1000).scope(Box::pin(reading)).await;
+        Box::pin(assert_third_file_is_unread(&office)).await;
+    });
+}
 
-        office.actor_of("read", "/b").await;
-        let request = v1::ListFileEventsRequest { action: "read".to_owned(), ..Default::default() };
-        let events = office.admin.file_events(request).await.unwrap().events;
-        assert!(events.iter().all(|event| event.path != b"/c".as_slice()), "{events:?}");
+async fn assert_third_file_is_unread(office: &Office) {
+    office.actor_of("read", "/b").await;
+    let request = v1::ListFileEventsRequest { action: "read".to_owned(), ..Default::default() };
+    let events = office.admin.file_events(request).await.unwrap().events;
+    assert!(events.iter().all(|event| event.path != b"/c".as_slice()), "{events:?}");
+}
+
+#[test]
+fn files_beside_those_that_a_mount_without_an_export_reads_are_not_audited_as_read() {
+    simulate(async || {
+        let office = Box::pin(Office::new()).await;
+        let admin = office.admin.open_session("admin").await.unwrap();
+        for text in ["a", "b", "c"] {
+            put(&admin, text, b"salaries").await;
+        }
+        let client = office.daemons.client(0).await;
+        let front_end = FrontEnd::Mount(LeaseMode::Shared);
+        let vfs =
+            Box::pin(Vfs::new(client, "test".to_owned(), front_end, Clock::real(), Tasks::new("test"))).await.unwrap();
+        let root = Node::head(Lin::ROOT);
+        // Only a lookup requests a lease.
+        Box::pin(vfs.lookup(root, &name("a"))).await.unwrap();
+        Box::pin(vfs.list(root, None, 1000)).await.unwrap();
+        assert_eq!(office.admin.leases().await.unwrap().len(), 1);
+        for text in ["a", "b"] {
+            let node = Box::pin(vfs.lookup(root, &name(text))).await.unwrap().node;
+            let (_, handle) = Box::pin(vfs.open(node, vfs::OpenMode::Read)).await.unwrap();
+            assert_eq!(Box::pin(vfs.read(&handle, 0, 100)).await.unwrap().concat(), b"salaries");
+        }
+        Box::pin(assert_third_file_is_unread(&office)).await;
     });
 }
 
