@@ -130,7 +130,7 @@ impl Fixture {
         self.mount_logging_to(name, options, Stdio::inherit());
     }
 
-    fn mount_logging_to(&mut self, name: &'static str, options: &[&str], log: Stdio) {
+    pub fn mount_logging_to(&mut self, name: &'static str, options: &[&str], log: Stdio) {
         fs::create_dir_all(self.cluster.path(name)).unwrap();
         let mut command = self.cluster.cli_without_cluster().command("mount");
         command.arg("--rescue-dir").arg(self.cluster.path(&format!("{name}.rescue")));

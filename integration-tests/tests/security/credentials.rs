@@ -74,6 +74,22 @@ fn mounts_that_share_a_context_renew_its_certificate_and_take_a_new_key() {
 }
 
 #[test]
+fn mount_that_has_slept_past_the_end_of_its_certificate_says_so() {
+    let Some(mut fixture) = Fixture::new(1, &[]) else { return };
+    let admin = fixture.cluster.cli(1);
+    admin.ok("export create all /");
+    admin.ok("user create laptop --role client --export all --certificate-lifetime 20s --output DIR/laptop");
+    let config = fixture.cluster.path("laptop/config.toml").display().to_string();
+    let log = fixture.cluster.path("mount.log");
+    fixture.mount_logging_to("asleep", &["--config", &config], File::create(&log).unwrap().into());
+    fixture.shell("kill -STOP $PID_asleep");
+    let expiry = auth::expiry(&credentials_of(&fixture.cluster, "laptop").chain_pem).unwrap();
+    eventually("the certificate to expire", || now().seconds > expiry.seconds + 2);
+    fixture.shell("kill -CONT $PID_asleep");
+    eventually("the warning", || read(&log).contains("programs wait or fail until you replace the context"));
+}
+
+#[test]
 fn ca_rotates_without_a_failed_request_from_a_mount() {
     let Some(mut fixture) = Fixture::new(3, &["mount"]) else { return };
     let cluster = &mut fixture.cluster;

@@ -102,11 +102,16 @@ impl CertificateKeeper {
     pub async fn keep_current(&self, format: Format) {
         let clock = Clock::real();
         let mut next_attempt = clock.now();
+        let mut reported_expiry = None;
         loop {
             // The context may be read-only, half written or removed. The presented certificate keeps working.
             let _ = self.reconcile();
             let Ok(presented) = self.presented() else { return };
             let interval = Duration::from_secs((presented.validity.lifetime_seconds() / 8).max(1));
+            let expires = presented.validity.not_after;
+            if now().seconds > expires.seconds && reported_expiry.replace(expires) != Some(expires) {
+                self.warn_of_expiry(expires, format);
+            }
             if clock.now() >= next_attempt && is_due(presented.validity, self.can_save(&presented), now()) {
                 // The mount's own requests report an unavailable cluster.
                 let _ = clock.timeout(RENEWAL_TIMEOUT, Box::pin(self.renew_or_warn(presented, format))).await;
@@ -114,6 +119,17 @@ impl CertificateKeeper {
             }
             clock.sleep(interval.min(CHECK_INTERVAL_MAX)).await;
         }
+    }
+
+    /// To the mount's requests, nodes that refuse its certificate look like an outage.
+    fn warn_of_expiry(&self, expired: Timestamp, format: Format) {
+        let problem = format!(
+            "the certificate of context {:?} expired at {}; programs wait or fail until you replace the context with the output \
+             of `holdfast user renew NAME --output DIR`, which an administrator can run",
+            self.context,
+            text::exact_time(expired)
+        );
+        warn(format, &problem);
     }
 
     fn reconcile(&self) -> Result<()> {
