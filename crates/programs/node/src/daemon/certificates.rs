@@ -52,7 +52,9 @@ impl ListenerCertificates {
     fn expiring(&self, now: Timestamp) -> Vec<v1::ListenerCertificate> {
         let describe = |Entry { listener, tls }: &Entry| {
             let listener = (*listener).to_owned();
-            let Some(der) = tls.certificate() else { return Some(v1::ListenerCertificate { listener, expiry_time: None }) };
+            let Some(der) = tls.certificate() else {
+                return Some(v1::ListenerCertificate { listener, expiry_time: None });
+            };
             let Validity { not_before, not_after } = Validity::of_certificate(&der).ok()?;
             auth::is_expiring(not_after, not_after.seconds_after(not_before), now)
                 .then(|| v1::ListenerCertificate { listener, expiry_time: Some(not_after.into()) })
