@@ -11,6 +11,7 @@
 //! | `actions` | recording administrative actions that take effect outside Raft |
 //! | `log` | the `Audit` gRPC service |
 //! | `file_audit` | the `FileAudit` gRPC service: file events, open files, blocking a user; the retention alert |
+//! | `retention` | publishing the configured retention period |
 //! | `syslog` | forwarding to syslog |
 
 mod accesses;
@@ -18,6 +19,7 @@ mod actions;
 mod file_audit;
 mod log;
 mod observations;
+mod retention;
 mod syslog;
 
 use std::sync::Arc;
@@ -32,6 +34,7 @@ pub use self::accesses::Accesses;
 pub use self::file_audit::{FileAuditService, retention_alert};
 pub use self::log::AuditService;
 pub use self::observations::Observations;
+pub use self::retention::RetentionPublisher;
 pub use self::syslog::{Syslog, SyslogTarget};
 
 type Result<T, E = cluster::ClusterError> = std::result::Result<T, E>;

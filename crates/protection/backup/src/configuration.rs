@@ -85,6 +85,7 @@ const RECORD_KINDS: &[(&str, Recovery)] = &[
     (AccountsVersion::KIND, Recovery::Dropped),
     ("address connections", Recovery::Dropped),
     ("address host", Recovery::Dropped),
+    ("audit retention", Recovery::Dropped),
     ("authority", Recovery::Dropped),
     ("balance", Recovery::Dropped),
     ("capacity history", Recovery::Dropped),

@@ -61,6 +61,7 @@ mod view;
 
 pub use access::{Accessor, Need};
 pub use apply::{Applied, Entry, MembershipChange, PendingCheck, Prepared, Results, Store};
+pub use audit::AuditRetention;
 pub use backup::destinations::{Destination, Destinations};
 pub use check::{CheckReport, Inconsistency};
 pub use error::{DatabaseFault, Failure, StoreError};

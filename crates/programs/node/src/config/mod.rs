@@ -89,13 +89,22 @@ pub struct Config {
 }
 
 /// Audit log settings. They are not part of the API, so that no certificate can change them.
-#[derive(Clone, Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct AuditConfig {
+    /// Days after which file events, and the records of all but admins, expire. The largest value of any node applies.
+    pub keep_days: u32,
     /// Where this node sends every record.
     pub syslog: Option<SyslogTarget>,
     /// Whether it also sends the file audit there.
     pub syslog_files: bool,
+}
+
+impl Default for AuditConfig {
+    fn default() -> Self {
+        // A yearly review, and the oldest of twelve monthly backups, are covered with a month to spare.
+        Self { keep_days: 400, syslog: None, syslog_files: false }
+    }
 }
 
 /// The listener for peers and clients. Always uses mutual TLS.

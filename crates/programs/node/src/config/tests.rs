@@ -113,6 +113,7 @@ fn invalid_values_are_reported_by_key() {
         ("[log]\nformat = \"xml\"", "log.format"),
         ("[log]\nfilter = \"node=loudest\"", "log.filter"),
         ("[audit]\nsyslog_files = true", "audit.syslog_files"),
+        ("[audit]\nkeep_days = 29", "audit.keep_days"),
         ("[backup]\nobject_mib = 0", "backup.object_mib"),
         ("[sessions]\nlease_seconds = 0", "sessions.lease_seconds"),
         ("[sessions]\nlease_seconds = 20\n[nfs]\nlisten = \"127.0.0.1:2049\"", "sessions.lease_seconds"),

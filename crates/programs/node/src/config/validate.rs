@@ -31,6 +31,8 @@ const ALERT_INTERVAL_SECONDS: RangeInclusive<u32> = 1..=30;
 
 const SEGMENT_MIB: RangeInclusive<u32> = 1..=4096;
 const DEFRAGMENT_AFTER_SECONDS: RangeInclusive<u32> = 1..=30 * 86_400;
+/// The minimum is the time for which the file audit protects events from a flood.
+const AUDIT_KEEP_DAYS: RangeInclusive<u32> = 30..=36_500;
 const SCRUB_DAYS: RangeInclusive<u32> = 1..=365;
 const MIB_PER_SECOND: RangeInclusive<u32> = 1..=16_384;
 /// The minimum is a follower's normal lag under load.
@@ -58,6 +60,7 @@ pub fn check(config: &Config) -> Result<(), InvalidValue> {
     check_socket(config)?;
     let has_receiver = config.audit.syslog.is_some();
     require(has_receiver || !config.audit.syslog_files, "audit.syslog_files", || "requires `audit.syslog`".to_owned())?;
+    require_in(AUDIT_KEEP_DAYS, "audit.keep_days", config.audit.keep_days)?;
     require_in(LOG_ENTRIES, "metadata.log_entries", config.metadata.log_entries)?;
     config.metadata.cache_mib.map_or(Ok(()), |mib| require_in(CACHE_MIB, "metadata.cache_mib", mib))?;
     require_in(ALERT_INTERVAL_SECONDS, "alerts.interval_seconds", config.alerts.interval_seconds)?;

@@ -158,6 +158,8 @@ fn spawn_addresses(runner: &TaskRunner, daemon: &Daemon, member: &Member) {
 fn spawn_audit(runner: &TaskRunner, member: &Member, dir: &DataDir) {
     let Member { config, platform, .. } = member;
     member.audit.spawn_recorders(runner);
+    let retention = namespace::AuditRetention { days: config.audit.keep_days };
+    runner.spawn("audit retention", audit::RetentionPublisher { state: member.state.clone(), retention });
     if let Some(target) = config.audit.syslog.clone() {
         let syslog = audit::Syslog {
             target,

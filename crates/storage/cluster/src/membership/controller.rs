@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use control::Task;
 use control::hold::Hold;
-use namespace::View;
+use namespace::{AuditRetention, View};
 use runtime::{Clock, blocking};
 use tokio::time::Instant;
 use types::{Condition, Distances, Labels, Node, NodeId, Operation, RecordUpdate, Registration, RoundTrips, VolumeId};
@@ -211,4 +211,5 @@ fn forget(node: NodeId) -> RecordUpdate {
         .delete::<NodeState>(&name, Condition::Any)
         .delete::<Labels>(&name, Condition::Any)
         .delete::<RoundTrips>(&name, Condition::Any)
+        .delete::<AuditRetention>(&name, Condition::Any)
 }

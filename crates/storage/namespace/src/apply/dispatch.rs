@@ -50,6 +50,7 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &Operation) -> Result<Outcom
         Operation::Tick { after } => tx.tick(*after),
         Operation::CountTime { after, length_ms } => {
             tx.progress.time.count(*after, Duration::from_millis((*length_ms).into()));
+            tx.expire_audits()?;
         }
         Operation::AcceptTime { shown } => tx.progress.time.accept(*shown)?,
         Operation::RewindTime { actual } => tx.progress.time.rewind(*actual, tx.leader_clock, tx.revision())?,

@@ -10,10 +10,11 @@
 //! hidden by reusing a request id.
 //!
 //! **Retention.** Beyond [`RECORDS_MAX`] or [`BYTES_MAX`] in its [`Class`], each new record prunes the oldest ones of that
-//! class. The class's row counts what was pruned.
+//! class. The class's row counts what was pruned. Records also [expire](expiry).
 
 mod class;
 mod event;
+mod expiry;
 
 use types::{
     Action, AuditEvent, AuditRecord, Author, Change, Job, JobOperation, Occurrences, Operation, Outcome, PolicyId,
@@ -31,6 +32,7 @@ use crate::storage::{Read as _, Transaction};
 
 pub use class::Class;
 pub use event::audit_event;
+pub use expiry::AuditRetention;
 
 /// Records retained in each class: almost three years at 100 events a day.
 const RECORDS_MAX: u64 = 100_000;

@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use bytes::Bytes;
 use serde::Deserialize;
-use types::{Actor, ActorIdentity, Export, FileAuditGap, FileEvent, Record as _, Revision, path_components};
+use types::{Actor, ActorIdentity, Export, FileAuditGap, FileEvent, Record as _, Revision, Timestamp, path_components};
 
 use super::block::{self, Sealed};
 use super::summary::hash;
@@ -78,6 +78,13 @@ fn sizes(stream: Stream, block: &Sealed) -> BTreeMap<ShareKey, u64> {
     sizes
 }
 
+/// Subtracts the sizes of a block's events from those of their shares.
+fn discharge(shares: &mut Shares, stream: Stream, block: &Sealed) {
+    for (key, bytes) in sizes(stream, block) {
+        shares.entry(key).and_modify(|share| share.bytes = share.bytes.saturating_sub(bytes));
+    }
+}
+
 /// Reads all shares of a stream.
 pub fn read(rows: &dyn Rows, stream: Stream) -> Result<Shares> {
     rows.rows::<EventShares>(ShareKey::all(stream)).collect()
@@ -133,6 +140,35 @@ impl Transaction<'_> {
         while steps < STEPS_MAX && is_full(audit) && self.prune_largest(audit, &mut shares)? {
             steps += 1;
         }
+        self.store_shares(audit, &stored, shares);
+        Ok(())
+    }
+
+    /// Deletes some of the sealed blocks whose events are all older than `cutoff`. An audit that is off keeps its events.
+    pub fn expire_file_events(&mut self, cutoff: Timestamp) -> Result<()> {
+        let Some(mut audit) = self.progress.file_audit.filter(|audit| audit.bytes_max > 0) else { return Ok(()) };
+        for stream in Stream::ALL {
+            let range = SummaryKey::after(stream, audit.counts(stream).pruned);
+            let is_expired = |row: &Result<(SummaryKey, SummaryRow)>| !row.as_ref().is_ok_and(|row| row.1.latest >= cutoff);
+            let expired = self.rows::<EventSummaries>(range).take_while(is_expired).take(STEPS_MAX);
+            let expired = expired.collect::<Result<Vec<_>>>()?;
+            if expired.is_empty() {
+                continue;
+            }
+            let stored = read(&*self, stream)?;
+            let mut shares = stored.clone();
+            for (key, summary) in expired {
+                discharge(&mut shares, stream, &block::read_sealed(&*self, stream, key.last)?);
+                self.prune_oldest_events(&mut audit, key, &summary);
+            }
+            self.store_shares(&audit, &stored, shares);
+        }
+        self.progress.file_audit = Some(audit);
+        Ok(())
+    }
+
+    /// Writes the shares that differ from the `stored` ones, and deletes those that have neither events nor a gap.
+    fn store_shares(&mut self, audit: &FileAuditRow, stored: &Shares, shares: Shares) {
         for (key, mut share) in shares {
             share.gap = share.gap.filter(|gap| gap.until > audit.complete_after);
             if share.bytes == 0 && share.gap.is_none() {
@@ -141,7 +177,6 @@ impl Transaction<'_> {
                 self.put::<EventShares>(&key, &share);
             }
         }
-        Ok(())
     }
 
     /// Deletes the oldest block if it is old, or in no share. Returns whether it has.
@@ -154,9 +189,7 @@ impl Transaction<'_> {
             counts.pruned = counts.pruned.max(Revision(summary.first.0.saturating_sub(1)));
             return Ok(false);
         }
-        for (key, bytes) in sizes(stream, &block) {
-            shares.entry(key).and_modify(|share| share.bytes = share.bytes.saturating_sub(bytes));
-        }
+        discharge(shares, stream, &block);
         self.prune_oldest_events(audit, key, &summary);
         Ok(true)
     }

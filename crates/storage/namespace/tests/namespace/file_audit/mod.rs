@@ -1,6 +1,7 @@
 //! The file audit, guarded changes, and what else depends on the origin of a request.
 
 mod events;
+mod expiry;
 mod reads;
 mod retention;
 
