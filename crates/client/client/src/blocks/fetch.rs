@@ -46,7 +46,7 @@ pub(crate) struct BlockUse {
 impl BlockUse {
     fn transfer(&self, pg: PgId) -> Transfer {
         match self.offsets.values().min() {
-            Some(&offset) if self.length >= block::CHUNK_LENGTH_MIN => Transfer::large_read(pg, self.lin, offset),
+            Some(&offset) if self.length >= block::CHUNK_LENGTH_MIN => Transfer::large_read(pg, self.lin, offset, self.length),
             _ => Transfer::SmallRead,
         }
     }
@@ -76,7 +76,7 @@ impl Client {
         let announce = async move {
             // Each node must learn of the blocks that will be fetched from it.
             client.await_neighbours().await;
-            let source = |extent: &Extent| (extent.pg, Transfer::large_read(extent.pg, lin, extent.offset));
+            let source = |extent: &Extent| (extent.pg, Transfer::large_read(extent.pg, lin, extent.offset, 0));
             let runs: Vec<_> =
                 extents.chunk_by(|a, b| source(a) == source(b)).flat_map(|run| run.chunks(ANNOUNCED_IDS)).collect();
             for run in runs {
@@ -134,10 +134,10 @@ impl Client {
         if let Some(response) = direct.filter(|response| !response.blocks.is_empty()) {
             return Ok(response);
         }
-        let started = self.shared.clock.now();
+        let read = transfer.timed(&self.router().neighbours);
         let response = self.router().call_within(TimeoutClass::Transfer, FETCH, |to| send(to, false)).await?;
-        if transfer != Transfer::SmallRead {
-            self.router().neighbours.record_current_read(self.shared.clock.now() - started);
+        if let Some(read) = read {
+            read.served_by_current();
         }
         Ok(response)
     }

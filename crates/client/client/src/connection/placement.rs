@@ -11,7 +11,7 @@ use runtime::OnError;
 use types::{Lin, PgId, PlacementGroup, PoolId};
 use wire::{ErrorCode, Failure, Requester, each, v1};
 
-use crate::connection::neighbours::Neighbour;
+use crate::connection::neighbours::{Neighbour, Neighbours, TimedRead};
 use crate::connection::router::TimeoutClass;
 use crate::error::{check_count, checked};
 use crate::{Client, ClientError, Result};
@@ -36,6 +36,8 @@ pub enum Transfer {
     LargeRead {
         /// Selects the member.
         turn: u64,
+        /// The uncompressed bytes that are fetched; 0 for an announcement.
+        length: usize,
     },
 }
 
@@ -45,12 +47,20 @@ impl Transfer {
     ///
     /// The start of a file is read from the same member for the whole group. The small files of a directory follow each other on
     /// its disks, and a disk that served only some of them would seek for each.
-    pub const fn large_read(pg: PgId, lin: Lin, offset: u64) -> Self {
+    pub const fn large_read(pg: PgId, lin: Lin, offset: u64, length: usize) -> Self {
         let turn = match offset / READ_UNIT {
             0 => pg.0 as u64,
             unit => lin.0.wrapping_add(unit),
         };
-        Self::LargeRead { turn }
+        Self::LargeRead { turn, length }
+    }
+
+    /// Starts to time the transfer, if it shows the speed of its node.
+    pub fn timed(self, neighbours: &Neighbours) -> Option<TimedRead<'_>> {
+        match self {
+            Self::LargeRead { length: 0, .. } | Self::Put | Self::SmallRead => None,
+            Self::LargeRead { length, .. } => Some(neighbours.begin_read(length)),
+        }
     }
 }
 
@@ -110,11 +120,11 @@ impl Client {
         }
         let member = self.choose_member(pg, transfer)?;
         let endpoint = member.endpoint;
-        let started = self.shared.clock.now();
+        let read = transfer.timed(&self.router().neighbours);
         // Boxed to keep the futures of all transfers small.
         let response = Box::pin(self.router().attempt_direct(member, send)).await?;
-        if matches!(transfer, Transfer::LargeRead { .. }) {
-            self.router().neighbours.record_read(endpoint, self.shared.clock.now() - started);
+        if let Some(read) = read {
+            read.served_by(endpoint);
         }
         Some(response.map_err(|failure| ClientError::Rejected { action, failure }))
     }
@@ -132,7 +142,7 @@ impl Client {
         let index_of = |address: &String| endpoints.iter().position(|endpoint| endpoint.name() == *address);
         let mut members: Vec<usize> = addresses.iter().filter_map(index_of).collect();
         let turn = match transfer {
-            Transfer::LargeRead { turn } => turn,
+            Transfer::LargeRead { turn, .. } => turn,
             Transfer::Put | Transfer::SmallRead if members.contains(&current) => return None,
             Transfer::Put | Transfer::SmallRead => 0,
         };
@@ -240,7 +250,7 @@ mod tests {
 
     #[test]
     fn small_files_of_a_group_are_read_from_one_member() {
-        let read = |pg, lin| Transfer::large_read(PgId(pg), Lin(lin), 0);
+        let read = |pg, lin| Transfer::large_read(PgId(pg), Lin(lin), 0, 1);
         assert_eq!(read(7, 100), read(7, 101));
         assert_ne!(read(7, 100), read(8, 100));
     }

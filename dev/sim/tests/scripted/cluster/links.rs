@@ -220,9 +220,8 @@ fn slow_link_of_one_replica_does_not_limit_a_write() {
 
 #[test]
 fn reader_leaves_a_near_node_whose_link_is_slow() {
-    // This depends on the placement of the blocks: with seed 240, the reader keeps the slow node (docs/limitations.md).
     const LENGTH: usize = 48 * MIB;
-    World::run(250, |world| {
+    World::run(240, |world| {
         let network = Network::form(world, 3);
         let lin = world.wait(network.start_write(&network.client, network.endpoints(), LENGTH), LIMIT).unwrap();
         world.set_link_rate(Some(RATE));
