@@ -53,8 +53,8 @@ const LOG_FILE_BYTES: usize = 1 << 20;
 /// The text logs that are kept, including the current one and those of earlier runs.
 const LOG_FILES_MAX: usize = 2;
 /// The size at which RocksDB rewrites the MANIFEST, unless it is less than six times its live contents. The default of 1 GiB
-/// would be replayed at each start.
-const MANIFEST_BYTES: usize = 1 << 20;
+/// would be replayed at each start. A quiet volume reaches this size within a month.
+const MANIFEST_BYTES: usize = 4 << 10;
 /// About 1% false positives.
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
 
