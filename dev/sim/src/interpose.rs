@@ -135,6 +135,13 @@ pub fn cpu_time() -> Duration {
     Duration::new(time.tv_sec.unsigned_abs(), u32::try_from(time.tv_nsec).unwrap_or(0))
 }
 
+/// Returns the bytes that the real process has allocated and not freed, including those of RocksDB.
+pub(crate) fn heap_bytes() -> usize {
+    // SAFETY: mallinfo2(3) has no preconditions.
+    let usage = unsafe { libc::mallinfo2() };
+    usage.uordblks + usage.hblkhd
+}
+
 /// Makes a write to a closed pipe end the real process. Rust ignores `SIGPIPE`, so a run would go on without a reader.
 pub fn end_on_closed_pipe() {
     // SAFETY: the default action runs no code in this process.

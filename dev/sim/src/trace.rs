@@ -103,6 +103,12 @@ impl Trace {
         self.state.lock().lines.iter().filter(is_wanted).map(|line| line.text.as_str()).collect()
     }
 
+    /// Returns about how many bytes of memory the events occupy.
+    pub(crate) fn heap_bytes(&self) -> usize {
+        let lines = &self.state.lock().lines;
+        lines.capacity() * size_of::<Line>() + lines.iter().map(|line| line.text.capacity()).sum::<usize>()
+    }
+
     /// Prints an event that is too frequent to keep.
     pub(crate) fn detail(&self, event: fmt::Arguments<'_>) {
         if self.is_printed {

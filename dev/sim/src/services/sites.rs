@@ -309,7 +309,8 @@ impl Connection {
     }
 
     async fn store_new(&self, name: &str, bytes: Bytes) -> Result<Put, SiteError> {
-        let put = self.backend.put_new(name, bytes).await?;
+        // The caller's buffer may be much larger, or belong to a pool.
+        let put = self.backend.put_new(name, Bytes::copy_from_slice(&bytes)).await?;
         if put == Put::Created {
             self.store.archived.lock().remove(name);
             self.store.times.lock().insert(name.to_owned(), now().seconds);
@@ -325,7 +326,9 @@ impl Connection {
             return Err(self.refusal(Operation::Delete, name, ErrorKind::Denied, "the object is locked"));
         }
         self.store.locks.lock().remove(name);
-        self.backend.delete(name).await
+        self.backend.delete(name).await?;
+        self.store.times.lock().remove(name);
+        Ok(())
     }
 
     async fn strengthen_lock(&self, name: &str, lock: Lock) -> Result<(), SiteError> {

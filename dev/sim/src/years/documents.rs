@@ -26,6 +26,8 @@ const LEDGER: &str = "ledger";
 const LEDGER_BYTES: usize = 30_000;
 /// The default of `holdfast mount`.
 const TIMEOUT: Duration = Duration::from_mins(2);
+/// Lets the mount's cache fill within the first year.
+const BUFFER_BYTES: usize = 2 << 20;
 
 /// The content of each file, by its name.
 type Contents = BTreeMap<String, Vec<u8>>;
@@ -42,7 +44,7 @@ impl Documents {
     pub(super) fn mount(world: &World, config: PathBuf) -> Result<Self> {
         let machine = world.add_machine("laptop");
         let runtime = Runtime::on(&machine);
-        let vfs = runtime.block_on(cli::mount_without_kernel(config, TIMEOUT)).map_err(Error::msg)?;
+        let vfs = runtime.block_on(cli::mount_without_kernel(config, TIMEOUT, BUFFER_BYTES)).map_err(Error::msg)?;
         let documents = Self { seed: world.seed("documents"), machine, vfs, runtime };
         for (file, content) in documents.contents(0) {
             documents.call(documents.create(&file, &content)).with_context(|| format!("creating {file}"))?;

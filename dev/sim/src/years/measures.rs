@@ -1,7 +1,11 @@
-//! Everything that could grow: rows, records, files, objects, tasks and metrics. The measures are found rather than listed, so a
-//! new table or kind of file is covered at once.
+//! Everything that could grow: rows, records, files, objects, tasks, metrics, descriptors and memory. The measures are found rather
+//! than listed, so a new table or kind of file is covered at once.
+//!
+//! A measure *grows* if both its peak and its median are more than a tenth larger in the last year than in the one before. Steady
+//! growth raises both. Work in progress raises only the peak, and the phase of a slow sawtooth only the median.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
@@ -11,44 +15,39 @@ use namespace::{ClosedStore, TableSize};
 use crate::cluster::{Cluster, Daemon};
 use crate::disk::{DATA, VOLUME, files_below};
 use crate::services::Store;
+use crate::{Trace, interpose};
 
-/// The first year fills the history of backups, so the second is the first that can be compared with the next.
-const COMPARED_FROM_YEARS: usize = 3;
-/// What a small measure may gain beyond a tenth, because samples catch work in progress.
-const SLACK: Size = Size { count: 2, bytes: 512 };
-const MIB: u64 = 1 << 20;
-/// The measures that take years to reach an enforced limit, or whose cycle is as long. They are checked against that limit.
-const LIMITS: [(&str, Size); 9] = [
-    ("table audit", Size { count: 6 * 100_000, bytes: 6 * 32 * MIB }),
-    // It includes the file audit, whose limit is in bytes.
-    ("table audit_class", Size { count: u64::MAX, bytes: 1152 * MIB }),
-    ("checkpoints", Size { count: 3, bytes: 0 }),
-    ("file data/raft/state/store-#/LOG", Size { count: 1, bytes: 3 * MIB }),
-    ("file data/raft/state/store-#/LOG.old.#", Size { count: 3, bytes: 7 * MIB }),
-    ("file data/raft/state/store-#/MANIFEST-#", Size { count: 2, bytes: 2 * MIB }),
-    ("file volume/index/LOG", Size { count: 1, bytes: 2 * MIB }),
-    ("file volume/index/LOG.old.#", Size { count: 1, bytes: 2 * MIB }),
-    ("file volume/index/MANIFEST-#", Size { count: 2, bytes: 2 * MIB }),
-];
+/// What a measure may gain if a tenth of it is less: one item, or the bytes of a large row.
+const SLACK: Size = Size { count: 1, bytes: 512 };
 /// RocksDB may delete a table while the store is being opened, because its compactions run on real threads.
 const OPEN_ATTEMPTS: u32 = 20;
 
 /// The number of some things, and their total length.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, derive_more::Display)]
-#[display("{count} with {bytes} bytes")]
+#[derive(Clone, Copy, Debug, Default)]
 struct Size {
     count: u64,
     bytes: u64,
 }
 
-impl Size {
-    fn max(self, other: Self) -> Self {
-        Self { count: self.count.max(other.count), bytes: self.bytes.max(other.bytes) }
+/// One year's samples of a count, or of a length.
+#[derive(Clone, Copy, derive_more::Display)]
+#[display("a median of {median} and a peak of {peak}")]
+struct Level {
+    median: u64,
+    peak: u64,
+}
+
+impl Level {
+    fn of(samples: &[Sample], name: &str, part: fn(Size) -> u64) -> Self {
+        let mut values: Vec<_> = samples.iter().map(|sample| sample.0.get(name).copied().map_or(0, part)).collect();
+        values.sort_unstable();
+        let at = |index: usize| values.get(index).copied().unwrap_or_default();
+        Self { median: at(values.len() / 2), peak: at(values.len().saturating_sub(1)) }
     }
 
-    /// Returns the most that is still the same size.
-    const fn with_tolerance(self) -> Self {
-        Self { count: self.count + self.count / 10 + SLACK.count, bytes: self.bytes + self.bytes / 10 + SLACK.bytes }
+    fn exceeds(self, earlier: Self, slack: u64) -> bool {
+        let allowed = |value: u64| value + (value / 10).max(slack);
+        self.median > allowed(earlier.median) && self.peak > allowed(earlier.peak)
     }
 }
 
@@ -60,6 +59,14 @@ impl Sample {
     fn add(&mut self, name: String, count: u64, bytes: u64) {
         let size = self.0.entry(name).or_default();
         *size = Size { count: size.count + count, bytes: size.bytes + bytes };
+    }
+
+    /// Keeps the larger of each count and length.
+    fn widen(&mut self, other: Self) {
+        for (name, Size { count, bytes }) in other.0 {
+            let size = self.0.entry(name).or_default();
+            *size = Size { count: size.count.max(count), bytes: size.bytes.max(bytes) };
+        }
     }
 
     fn of_node(node: &Daemon) -> Result<Self> {
@@ -112,55 +119,66 @@ fn without_numbers(path: &str) -> String {
     path.split_inclusive(|letter: char| !letter.is_ascii_alphanumeric()).map(replace).collect()
 }
 
-/// The largest sample of each measure in each year, on any node.
+/// The samples of each year. Those of the nodes are the largest on any of them.
 #[derive(Default)]
 pub(super) struct Measures {
-    peaks: BTreeMap<String, BTreeMap<usize, Size>>,
-    years: usize,
+    years: Vec<Vec<Sample>>,
 }
 
 impl Measures {
-    /// Measures the nodes and the bucket. Rows are as of each node's last flush. `year` starts at 0.
-    pub(super) fn sample(&mut self, year: usize, cluster: &Cluster, bucket: &Store) -> Result<()> {
+    /// Measures the nodes, the bucket and the real process. Rows are as of each node's last flush. `year` starts at 0.
+    pub(super) fn sample(&mut self, year: usize, cluster: &Cluster, bucket: &Store, trace: &Trace) -> Result<()> {
+        let mut sample = Sample::of_bucket(bucket);
+        // The nodes and the mount share one heap with the bucket and the trace.
+        let foreign = sample.0.values().map(|size| size.bytes).sum::<u64>() + trace.heap_bytes() as u64;
+        sample.add("memory".to_owned(), 0, (interpose::heap_bytes() as u64).saturating_sub(foreign));
+        sample.add("descriptors".to_owned(), fs::read_dir("/proc/self/fd")?.count() as u64, 0);
         for node in cluster.nodes() {
-            self.record(year, Sample::of_node(node)?);
+            sample.widen(Sample::of_node(node)?);
         }
-        self.record(year, Sample::of_bucket(bucket));
+        self.record(year, sample);
         Ok(())
     }
 
     fn record(&mut self, year: usize, sample: Sample) {
-        self.years = year + 1;
-        for (name, size) in sample.0 {
-            let peak = self.peaks.entry(name).or_default().entry(year).or_default();
-            *peak = size.max(*peak);
+        match self.years.get_mut(year) {
+            Some(samples) => samples.push(sample),
+            None => self.years.push(vec![sample]),
         }
     }
 
-    /// Returns a line for each measure, with the count and the bytes of each year.
-    pub(super) fn table(&self) -> String {
-        let heads: String =
-            (1..=self.years).map(|year| format!("{:>9}{:>11}", format!("year {year}"), "bytes")).collect();
-        let line = |(name, peaks): (&String, &BTreeMap<usize, Size>)| {
-            let sizes = (0..self.years).map(|year| peaks.get(&year).copied().unwrap_or_default());
-            let cells: String = sizes.map(|Size { count, bytes }| format!("{count:>9}{bytes:>11}")).collect();
-            format!("{name:<50}{cells}\n")
-        };
-        format!("{:<50}{heads}\n{}", "measure", self.peaks.iter().map(line).collect::<String>())
+    fn names(&self) -> BTreeSet<&String> {
+        self.years.iter().flatten().flat_map(|sample| sample.0.keys()).collect()
     }
 
-    /// Describes each measure that is above its limit, or larger in the last year than in the one before.
-    pub(super) fn excesses(&self) -> Vec<String> {
-        let excess = |(name, peaks): (&String, &BTreeMap<usize, Size>)| {
-            let peak = |years_ago: usize| peaks.get(&(self.years - 1 - years_ago)).copied().unwrap_or_default();
-            let allowed = match LIMITS.iter().find(|(limited, _)| limited == name) {
-                Some((_, limit)) => *limit,
-                None if self.years >= COMPARED_FROM_YEARS => peak(1).with_tolerance(),
-                None => return None,
+    /// Returns a line for each measure, with the median and the peak of its count and of its bytes in each year.
+    pub(super) fn table(&self) -> String {
+        let head = |year| format!("{:>12}{:>22}", format!("year {year}"), "bytes");
+        let heads: String = (1..=self.years.len()).map(head).collect();
+        let line = |name: &String| {
+            let cell = |Level { median, peak }| format!("{median}/{peak}");
+            let year = |samples: &Vec<Sample>| {
+                let count = Level::of(samples, name, |size| size.count);
+                let bytes = Level::of(samples, name, |size| size.bytes);
+                format!("{:>12}{:>22}", cell(count), cell(bytes))
             };
-            (peak(0).max(allowed) != allowed).then(|| format!("{name} has grown to {}, beyond {allowed}", peak(0)))
+            format!("{name:<50}{}\n", self.years.iter().map(year).collect::<String>())
         };
-        self.peaks.iter().filter_map(excess).collect()
+        format!("{:<50}{heads}\n{}", "measure (median/peak)", self.names().into_iter().map(line).collect::<String>())
+    }
+
+    /// Describes each measure that has grown.
+    pub(super) fn excesses(&self) -> Vec<String> {
+        // The first year fills the history of backups, so the second is the first that can be compared with the next.
+        let [_, .., before, last] = self.years.as_slice() else { return Vec::new() };
+        let excess = |name: &str, unit: &str, part: fn(Size) -> u64| {
+            let [before, last] = [before, last].map(|samples| Level::of(samples, name, part));
+            last.exceeds(before, part(SLACK)).then(|| format!("the {unit} of {name} grew from {before} to {last}"))
+        };
+        let either = |name: &String| {
+            excess(name, "count", |size| size.count).or_else(|| excess(name, "bytes", |size| size.bytes))
+        };
+        self.names().into_iter().filter_map(either).collect()
     }
 }
 
@@ -168,19 +186,31 @@ impl Measures {
 mod tests {
     use super::*;
 
-    fn excesses(name: &str, counts: &[u64]) -> usize {
+    /// Samples a function of the month for three years.
+    fn grows(size_in: impl Fn(u64) -> Size) -> bool {
         let mut measures = Measures::default();
-        for (year, &count) in counts.iter().enumerate() {
-            measures.record(year, Sample([(name.to_owned(), Size { count, bytes: 0 })].into()));
+        for month in 0..36 {
+            measures.record(month as usize / 12, Sample([("table job".to_owned(), size_in(month))].into()));
         }
-        measures.excesses().len()
+        !measures.excesses().is_empty()
+    }
+
+    const fn rows(count: u64) -> Size {
+        Size { count, bytes: 0 }
     }
 
     #[test]
-    fn monthly_growth_is_found_and_a_plateau_is_not() {
-        assert_eq!(excesses("table job", &[12, 24, 36]), 1);
-        assert_eq!(excesses("table job", &[12, 100, 110]), 0);
-        assert_eq!(excesses("file data/raft/state/store-#/LOG", &[2]), 1);
+    fn steady_growth_is_found() {
+        assert!(grows(|month| rows(month / 6)));
+        assert!(grows(|month| rows(month * 10 + month % 5 * 20)));
+        assert!(grows(|month| Size { count: 1, bytes: 50_000 + month * 1000 }));
+    }
+
+    #[test]
+    fn plateau_sawtooth_and_work_in_progress_are_no_growth() {
+        assert!(!grows(|month| rows(month.min(14) * 10)));
+        assert!(!grows(|month| rows(month % 9 * 100)));
+        assert!(!grows(|month| rows(if month == 30 { 100 } else { 0 })));
     }
 
     #[test]

@@ -36,8 +36,9 @@ const YEAR_DAYS: u32 = 365;
 const SAMPLE_DAYS: u32 = 15;
 /// Just after the slot of the nightly backup.
 const FIRST_WAKE: Duration = Duration::from_secs(2 * 3600 + 30 * 60 + 20);
-/// Lets the Raft log and the segments reach their limits within weeks, although little is written.
-const SMALL_LIMITS: &str = "[metadata]\nlog_entries = 1000\n[blocks]\nsegment_mib = 1\n";
+/// Lets the Raft log, the segments and the caches reach their limits within the first year, although little is written.
+const SMALL_LIMITS: &str =
+    "[metadata]\nlog_entries = 1000\ncache_mib = 16\n[blocks]\nsegment_mib = 1\n[tiering]\ncache_mib = 4\n";
 /// The work of a waking is over once the bucket has had no request for this long. Most tasks poll more often.
 const QUIET: Duration = Duration::from_millis(1200);
 const WORK_LIMIT: Duration = Duration::from_mins(5);
@@ -52,7 +53,7 @@ pub struct Life {
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=5))]
     pub nodes: u8,
     /// How often it runs each day. With 24, it takes every hourly snapshot
-    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=24))]
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=24))]
     pub wakings: u32,
 }
 
@@ -191,7 +192,7 @@ impl Office {
                 self.workstation.try_ok("repo sweep --kit DIR/kit --grace 7d")?;
             }
             if days.is_multiple_of(SAMPLE_DAYS) || days == self.life.days {
-                self.measures.sample((day / YEAR_DAYS) as usize, &self.cluster, &self.bucket)?;
+                self.measures.sample((day / YEAR_DAYS) as usize, &self.cluster, &self.bucket, self.world.trace())?;
             }
             if days.is_multiple_of(YEAR_DAYS) || days == self.life.days {
                 self.documents.check(days)?;

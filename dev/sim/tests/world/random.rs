@@ -85,6 +85,7 @@ fn clusters_change_roles() {
 fn lone_node_lives_for_twelve_days() {
     let (has_passed, report) = simulate("--scenario years --seed 119 --days 12 --wakings 1");
     assert!(has_passed && report.contains("table tiered") && report.contains("restored-backup"), "{report}");
+    assert!(report.contains("\nmemory ") && report.contains("table record audit retention"), "{report}");
 }
 
 #[test]

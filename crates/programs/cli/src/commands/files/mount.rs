@@ -76,7 +76,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     invocation.select_export(export)?;
     let mut signals = StopSignals::watch()?;
     let (vfs, is_export_read_only) = tokio::select! {
-        connected = Box::pin(connect(invocation, timeout, strongest_lease)) => connected?,
+        connected = Box::pin(connect(invocation, timeout, Options::BUFFER_BYTES, strongest_lease)) => connected?,
         _ = signals.recv() => return Ok(()),
     };
     let mut record = MountRecord::create(&vfs).unwrap_or_else(|error| {
@@ -145,13 +145,14 @@ fn rescue_directory(chosen: Option<PathBuf>, mount_point: &Path) -> Result<PathB
 pub async fn connect(
     invocation: &Invocation,
     timeout: Duration,
+    buffer_bytes: usize,
     strongest_lease: LeaseMode,
 ) -> Result<(Arc<Vfs>, bool)> {
     invocation.wait_for_local_node().await?;
     let endpoints = invocation.cluster.endpoints()?;
     let cluster = invocation.cluster.selected_cluster()?;
     let selected = invocation.cluster.selected()?;
-    let options = Options { retry_timeout: timeout, ..Options::new(endpoints, invocation.tasks.clone()) };
+    let options = Options { retry_timeout: timeout, buffer_bytes, ..Options::new(endpoints, invocation.tasks.clone()) };
     let client = invocation.connect_with(options).await?;
     if let Some(keeper) = selected.and_then(|selected| CertificateKeeper::new(&client, &invocation.cluster, selected)) {
         discover_nodes(&client, &invocation.cluster, &cluster).await?;
