@@ -59,12 +59,17 @@ pub fn run(tree: &mut clap::Command, arguments: &[OsString]) -> LocalBoxFuture<'
 ///
 /// # Errors
 /// The message with which that command would fail.
-pub fn mount_without_kernel(config: PathBuf, timeout: Duration, buffer_bytes: usize) -> LocalBoxFuture<'static, Result<Arc<Vfs>, String>> {
+pub fn mount_without_kernel(
+    config: PathBuf,
+    timeout: Duration,
+    buffer_bytes: usize,
+) -> LocalBoxFuture<'static, Result<Arc<Vfs>, String>> {
     let cluster = ClusterOptions { config: Some(config), ..ClusterOptions::default() };
     let mounting = async move {
         let mut invocation = Invocation::new(cluster, Output::new(Format::Text, false));
         invocation.select_export(None)?;
-        let (vfs, _) = Box::pin(commands::connect_mount(&invocation, timeout, buffer_bytes, LeaseMode::Exclusive)).await?;
+        let (vfs, _) =
+            Box::pin(commands::connect_mount(&invocation, timeout, buffer_bytes, LeaseMode::Exclusive)).await?;
         Ok::<_, CliError>(vfs)
     };
     Box::pin(async move { mounting.await.map_err(|error| runtime::error_chain(&error)) })

@@ -46,7 +46,9 @@ pub(crate) struct BlockUse {
 impl BlockUse {
     fn transfer(&self, pg: PgId) -> Transfer {
         match self.offsets.values().min() {
-            Some(&offset) if self.length >= block::CHUNK_LENGTH_MIN => Transfer::large_read(pg, self.lin, offset, self.length),
+            Some(&offset) if self.length >= block::CHUNK_LENGTH_MIN => {
+                Transfer::large_read(pg, self.lin, offset, self.length)
+            }
             _ => Transfer::SmallRead,
         }
     }

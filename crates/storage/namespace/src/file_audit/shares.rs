@@ -149,7 +149,8 @@ impl Transaction<'_> {
         let Some(mut audit) = self.progress.file_audit.filter(|audit| audit.bytes_max > 0) else { return Ok(()) };
         for stream in Stream::ALL {
             let range = SummaryKey::after(stream, audit.counts(stream).pruned);
-            let is_expired = |row: &Result<(SummaryKey, SummaryRow)>| !row.as_ref().is_ok_and(|row| row.1.latest >= cutoff);
+            let is_expired =
+                |row: &Result<(SummaryKey, SummaryRow)>| !row.as_ref().is_ok_and(|row| row.1.latest >= cutoff);
             let expired = self.rows::<EventSummaries>(range).take_while(is_expired).take(STEPS_MAX);
             let expired = expired.collect::<Result<Vec<_>>>()?;
             if expired.is_empty() {

@@ -2,8 +2,8 @@
 
 use namespace::AuditRetention;
 use types::{
-    Action, AuditEvent, Author, Condition, FileAction, FileKind, Lin, NodeId, Operation, Principal, RecordUpdate, Request,
-    Timestamp,
+    Action, AuditEvent, Author, Condition, FileAction, FileKind, Lin, NodeId, Operation, Principal, RecordUpdate,
+    Request, Timestamp,
 };
 
 use super::{ALICE, all_events, author, by, observed};
