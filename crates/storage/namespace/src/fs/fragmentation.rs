@@ -25,6 +25,9 @@ pub const WINDOW_LENGTH: u64 = 1 << 20;
 const REGION_LENGTH: u64 = types::PACKED_SPAN;
 /// The bytes that may be rewritten for each byte that a client overwrites or discards.
 const BUDGET_FACTOR: u64 = 3;
+/// The budget pays for at most this many rewrites of the whole file: one to catch up with a burst of writes, and one when the file
+/// has gone cold. More would let old writes pay for later backups.
+const BUDGET_REWRITES_MAX: u64 = 2;
 /// A shorter write counts like an overwrite even in a hole or at the end, or a log could have an extent for each line for ever.
 const SHORT_LENGTH: u64 = 64 << 10;
 
@@ -139,9 +142,8 @@ impl Transaction<'_> {
             return Ok(());
         }
         let size = if matches!(row.body, Body::Extents(_)) { row.size } else { 0 };
-        // More than one whole rewrite is never needed, and would let old writes pay for later backups.
         let earned = removed.max(short).saturating_mul(BUDGET_FACTOR);
-        row.rewrite_budget = row.rewrite_budget.saturating_add(earned).min(size);
+        row.rewrite_budget = row.rewrite_budget.saturating_add(earned).min(size.saturating_mul(BUDGET_REWRITES_MAX));
         windows.retain(|offset, _| *offset < size);
         for region in windows.keys().map(|offset| Region::at(lin, *offset)).collect::<BTreeSet<_>>() {
             // Writing a record empties the cache of all records, so one that exists is left alone.

@@ -163,6 +163,23 @@ fn fragmentation_is_bounded_while_an_image_is_written_and_recedes_once_it_is_col
     });
 }
 
+#[test]
+fn image_whose_writer_has_outrun_the_defragmenter_recovers_once_it_is_cold() {
+    simulate(async || {
+        let mut image = Image::new(1, 8 * MIB).await;
+        for _ in 0..8 {
+            let pages = (0..256).map(|_| image.seed.below(8 * MIB / PAGE)).collect();
+            image.write(pages).await;
+        }
+        let written = image.shape().await;
+        assert!(written.extents_per_mib > 160.0, "{written:?}");
+        sleep(COLD * 2).await;
+        let cold = image.shape().await;
+        assert!(cold.extents_per_mib <= 4.0 && cold.block_bytes_per_byte <= 1.1, "{cold:?}");
+        image.assert_content().await;
+    });
+}
+
 async fn assert_within_budget(writes_per_mib: u64) {
     let mut image = Image::new(1, 16 * MIB).await;
     let written = image.age(writes_per_mib).await;

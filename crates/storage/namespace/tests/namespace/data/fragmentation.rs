@@ -51,7 +51,7 @@ fn overwrites_and_discards_earn_the_budget_that_rewrites_of_blocks_spend() {
         assert_eq!(budget(&fixture), 31_000, "a hole earns nothing");
     }
     resize(&mut fixture, lin, 50_000);
-    assert_eq!(budget(&fixture), 50_000, "the size limits it");
+    assert_eq!(budget(&fixture), 2 * 50_000, "the size limits it");
     fixture.check();
 }
 
