@@ -65,6 +65,17 @@ impl Transaction<'_> {
         }
     }
 
+    /// Takes back [`Self::release_extent`] for an extent of which a part stays. A search would find that part only after all the
+    /// extents before it, which would make overwriting a block in small steps quadratic.
+    pub fn retain_extent(&mut self, key: ExtentKey, row: &ExtentRow) -> Result<()> {
+        if let ExtentRow::Block(row) = row
+            && self.has_level_4()?
+        {
+            self.released.remove(&MappingKey::of(key, row));
+        }
+        Ok(())
+    }
+
     /// Like [`Self::release_extent`], for an encoded history row. Returns its weight.
     pub fn release_history_extent(&mut self, history_key: &[u8], value: &[u8]) -> Result<usize> {
         let row: Stamped<ExtentRow> = decode_row(Extents::HISTORY, history_key, value)?;

@@ -168,6 +168,9 @@ impl Transaction<'_> {
         let removed = end_of(offset, row).min(range.end).saturating_sub(start);
         self.churn.remove(start, removed, matches!(row, ExtentRow::Tail(_)));
         self.drop_extent(key, row, self.revision())?;
+        if removed < row.length() {
+            self.retain_extent(key, row)?;
+        }
         if let Some(left) = slice_extent(offset, row, offset, range.start) {
             self.put_extent(key, left)?;
         }

@@ -6,7 +6,7 @@ use types::{
     SessionId, Tail,
 };
 
-use crate::fixture::{Fixture, extent, resize, set_level};
+use crate::fixture::{Fixture, extent, resize, rows_scanned, set_level};
 
 const MIB: u64 = 1 << 20;
 
@@ -52,6 +52,14 @@ fn overwrites_and_discards_earn_the_budget_that_rewrites_of_blocks_spend() {
     }
     resize(&mut fixture, lin, 50_000);
     assert_eq!(budget(&fixture), 2 * 50_000, "the size limits it");
+    fixture.check();
+}
+
+#[test]
+fn overwriting_a_block_in_steps_costs_the_same_for_each() {
+    let (mut fixture, _, lin) = image();
+    let costs: Vec<u64> = (0..200).map(|step| rows_scanned(|| patch(&mut fixture, lin, step * 1000))).collect();
+    assert!(costs[199] <= costs[9] + 10, "{costs:?}");
     fixture.check();
 }
 
