@@ -1,6 +1,7 @@
 """`benches/nas --applications`: what an image costs Holdfast as random writes age it. These parts count, and time nothing."""
 
 import json
+import math
 import os
 import random
 import sys
@@ -50,7 +51,8 @@ class Image:
                 os.pwrite(file.fileno(), piece, offset)
             os.fsync(file)
 
-    def overwrite(self, writes):
+    def overwrite(self, writes, per_second=math.inf):
+        started = time.monotonic()
         with open(self.path, "r+b", buffering=0) as file:
             for number in range(1, writes + 1):
                 offset, start, page = self.rng.choice(self.offsets), self.rng.randrange(0, MIB, PAGE), os.urandom(PAGE)
@@ -58,6 +60,7 @@ class Image:
                 os.pwrite(file.fileno(), page, offset + start)
                 if number % WRITES_PER_FLUSH == 0 or number == writes:
                     os.fdatasync(file)
+                    time.sleep(max(0, started + number / per_second - time.monotonic()))
 
     def verify(self, path):
         with open(path, "rb", buffering=0) as file:
@@ -142,7 +145,9 @@ def aging(arguments):
         for age in AGES:
             images.append(image := stack.enter_context(new_image(arguments.size_mib, arguments.cold_seconds)))
             writes, before = age * arguments.size_mib, image.device_bytes()
-            image.overwrite(writes)
+            started = time.monotonic()
+            image.overwrite(writes, arguments.writes_per_second)
+            yield figure(age, "meanwhile: writes per second", writes / (time.monotonic() - started), None)
             yield figure(age, "meanwhile: KiB to the devices for each", (image.device_bytes() - before) / writes / 1024, 45)
             yield figure(age, "meanwhile: extents for each MiB", image.extents_per_mib(), 128)
             yield figure(age, "meanwhile: block bytes for each byte", image.raw_bytes_per_byte() / REPLICAS, 1.8)
