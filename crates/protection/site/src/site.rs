@@ -218,6 +218,15 @@ impl Site {
         self.backend.delete(name).await
     }
 
+    /// Deletes a corrupt object, and stores `bytes` under its name. A lock is no obstacle: the store keeps the locked version.
+    ///
+    /// # Errors
+    /// A request failed, after which the object may be missing.
+    pub async fn replace(&self, name: &str, bytes: Bytes) -> Result<Put> {
+        self.backend.delete(name).await?;
+        self.put_same(name, bytes).await
+    }
+
     /// Returns whether the store would keep this object as a noncurrent version if it were deleted.
     pub async fn is_versioned(&self, name: &str) -> Result<bool> {
         self.backend.is_versioned(name).await

@@ -76,6 +76,12 @@ impl DamageLog {
         }
     }
 
+    pub(crate) fn mark_undeletable(&self, name: &str) {
+        if let Some(damage) = self.0.lock().get_mut(name) {
+            damage.reason.push_str("; the site's credentials may not delete it, so delete it yourself and verify again");
+        }
+    }
+
     pub(crate) fn take(&self) -> Vec<Damage> {
         std::mem::take(&mut *self.0.lock()).into_values().collect()
     }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures::FutureExt;
-use site::Site;
+use site::{Operation, Site, SiteError};
 use types::ErrorKind;
 
 use super::Shared;
@@ -124,11 +124,18 @@ impl<'a> Verifier<'a> {
         let corrupt = if replaces { copies.corrupt(|bytes| decode(&copies.name, bytes).is_ok()) } else { None };
         let (value, bytes) = copies.verify(damage, |name, bytes| Ok((decode(name, bytes)?, bytes.clone())))?;
         // If the upload fails, the copy stays recorded as missing and the next backup tries again.
-        if let Some(name) = corrupt.as_ref().or(missing.as_ref())
-            && (corrupt.is_none() || site.delete(name).await.is_ok())
-            && site.put_same(name, bytes).await.is_ok()
+        if let Some(name) = corrupt {
+            match site.replace(&name, bytes).await {
+                Ok(_) => damage.mark_repaired(&name),
+                Err(SiteError::Request { operation: Operation::Delete, kind: ErrorKind::Denied, .. }) => {
+                    damage.mark_undeletable(&name);
+                }
+                Err(_) => {}
+            }
+        } else if let Some(name) = missing
+            && site.put_same(&name, bytes).await.is_ok()
         {
-            damage.mark_repaired(name);
+            damage.mark_repaired(&name);
         }
         Ok(value)
     }

@@ -83,10 +83,7 @@ impl HeadCopy {
 
 async fn put(site: &Site, name: &str, bytes: Bytes, corrupt: Corrupt) -> Result<(), SiteError> {
     match site.put_same(name, bytes.clone()).await {
-        Err(SiteError::Different { .. }) if corrupt == Corrupt::Replace => {
-            site.delete(name).await?;
-            site.put_same(name, bytes).await.map(drop)
-        }
+        Err(SiteError::Different { .. }) if corrupt == Corrupt::Replace => site.replace(name, bytes).await.map(drop),
         result => result.map(drop),
     }
 }
