@@ -17,7 +17,7 @@ pub struct Presence {
     pub unlisted: BTreeSet<Writer>,
     /// Those in an offline storage class, even if a thawed copy is readable.
     pub archived: BTreeSet<Writer>,
-    /// The dates of those that were stored after some time, in seconds since 1970, unless they are in `archived`.
+    /// The dates of those others that were stored after some time, in seconds since 1970.
     pub(crate) recent: BTreeMap<Writer, i64>,
 }
 
@@ -69,11 +69,7 @@ impl Presence {
                     let date = listed.modified.filter(|date| *date > time && !listed.archived);
                     found.recent.extend(date.map(|date| (writer, date)));
                 }
-                other => {
-                    found.unlisted.insert(writer);
-                    let date = other.filter(|listed| listed.name == name).and_then(|listed| listed.modified);
-                    found.recent.extend(date.filter(|date| *date > time).map(|date| (writer, date)));
-                }
+                _ => _ = found.unlisted.insert(writer),
             }
         }
         Ok(found)

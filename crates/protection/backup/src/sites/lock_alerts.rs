@@ -9,7 +9,7 @@ use wire::{AlertCode, v1};
 use super::Verification;
 
 impl Verification {
-    /// Accepts the protection that the site has at the state time `now`, and the objects that were overwritten so far.
+    /// Accepts the protection that the site has at the state time `now`, and the objects that were overwritten or deleted so far.
     pub fn accept_protection(&mut self, now: Timestamp) {
         self.locks.accept(now);
         self.overwritten_objects = 0;
@@ -33,7 +33,7 @@ impl Verification {
         }
         if self.overwritten_objects > 0 {
             causes
-                .push(text!("objects were overwritten with other content ({})", Span::value(self.overwritten_objects)));
+                .push(text!("objects were overwritten or deleted ({})", Span::value(self.overwritten_objects)));
             remedies.push(Remedy::find_overwriter(site));
         }
         remedies.push(Remedy::accept_protection(site));

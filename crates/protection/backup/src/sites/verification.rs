@@ -147,7 +147,7 @@ pub struct Verification {
     /// The rewritten data objects that the last verification has left to later ones.
     #[serde(skip_serializing_if = "is_default")]
     pub unread_rewrites: usize,
-    /// The objects that were overwritten with other content under Object Lock, until an administrator accepts that.
+    /// The objects that were overwritten or deleted under Object Lock, until an administrator accepts that.
     #[serde(skip_serializing_if = "is_default")]
     pub overwritten_objects: usize,
     /// What is known about Object Lock.
@@ -373,7 +373,8 @@ impl Verification {
         };
         let drill =
             |Drill { time, paths, bytes, failure }| v1::Drill { time: Some(time.into()), paths, bytes, failure };
-        let lock = self.locks.weakest(site.generation).filter(|_| site.state.head.is_some());
+        // No extension reaches the intact version of a lost object.
+        let lock = self.locks.weakest(site.generation).filter(|_| site.state.head.is_some() && self.lost.is_empty());
         v1::SiteVerification {
             site: site.name.clone(),
             interval: Some(wire::duration_message(self.interval)),

@@ -57,7 +57,7 @@ pub(super) struct Findings {
     pub watermark: Option<Watermark>,
     /// The rewritten data objects that the budget did not cover.
     pub unread_rewrites: usize,
-    /// The rewritten objects that have turned out to be corrupt.
+    /// The objects that someone has newly overwritten or, if they have file data, deleted.
     pub overwritten: usize,
     /// The tiered blocks, after healing.
     pub tiered: Survey,
@@ -127,6 +127,8 @@ impl Scan<'_> {
             self.inventory.verify_journals(&self.target.checksums, budget.saturating_add(allowance), budget, dates);
         found.journals = Box::pin(journals).await?;
         found.metadata.append(&mut found.journals.damage);
+        found.overwritten += found.metadata.iter().filter(|damage| damage.is_replaced()).count();
+        found.overwritten += found.lost.keys().filter(|object| !record.lost.contains(object)).count();
         Ok(found)
     }
 
@@ -146,7 +148,6 @@ impl Scan<'_> {
         found.watermark =
             dates.watermark(&listing.rewritten, rewrites.len(), listing.last, self.target.checkpoint.time);
         found.unread_rewrites = listing.rewritten.len() - rewrites.len();
-        found.overwritten += rewrites.iter().filter(|rewrite| found.lost.contains_key(&rewrite.number)).count();
         let archived = pass.archived + found.counts.objects_archived;
         // Listings do not show all archive tiers, so only the end of a pass proves that fewer objects are archived.
         let earlier = next.map_or(0, |_| self.target.record.archived_objects);

@@ -16,6 +16,9 @@ use types::ErrorKind;
 use crate::names::{MIRROR_PREFIX, Name};
 use crate::{RepoError, Result, requests};
 
+/// The [`Damage::reason`] of a copy that does not exist.
+const MISSING: &str = "missing";
+
 /// Returns the primary and mirror names of an object or prefix.
 pub fn names(name: &str) -> [String; 2] {
     [name.to_owned(), format!("{MIRROR_PREFIX}{name}")]
@@ -45,8 +48,13 @@ pub struct Damage {
 
 impl Damage {
     pub(crate) fn new(name: &str, error: &RepoError, has_intact_copy: bool) -> Self {
-        let reason = if error.is_missing() { "missing".to_owned() } else { error.reason() };
+        let reason = if error.is_missing() { MISSING.to_owned() } else { error.reason() };
         Self { name: name.to_owned(), reason, has_intact_copy, is_repaired: false }
+    }
+
+    /// Returns whether a corrupt copy has been replaced. A missing one may be merely the trace of an interrupted upload.
+    pub fn is_replaced(&self) -> bool {
+        self.is_repaired && self.reason != MISSING
     }
 }
 

@@ -30,7 +30,7 @@ pub struct MetadataRepair {
     pub damage: Vec<Damage>,
     /// Where the next repair continues.
     pub cursor: String,
-    /// The number of damaged copies of runs and states that the store dates after their commit.
+    /// The number of copies of runs and states that remain damaged, and that the store dates after their commit.
     pub overwritten: usize,
 }
 
@@ -84,7 +84,7 @@ impl Inventory {
             verify(item).await?;
         }
         let damage = self.shared.damage.take();
-        let overwritten = damage.iter().filter(|damage| rewritten_copies.contains(&damage.name)).count();
+        let overwritten = damage.iter().filter(|damage| !damage.is_repaired && rewritten_copies.contains(&damage.name)).count();
         Ok(MetadataRepair { damage, cursor, overwritten })
     }
 }

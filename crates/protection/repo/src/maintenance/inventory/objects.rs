@@ -31,7 +31,7 @@ pub struct ObjectListing {
     pub last: ObjectNumber,
     /// Those that are missing or have the wrong size.
     pub lost: BTreeMap<ObjectNumber, Damage>,
-    /// Those that have been written again, oldest first, unless they are archived with the right size.
+    /// The others that have been written again, oldest first, unless they are archived.
     pub rewritten: Vec<Rewrite>,
 }
 
