@@ -112,6 +112,9 @@ impl ClaimedSite {
         let time = self.maintainer.context.now();
         let repository = Box::pin(self.repository().list()).await?;
         let default = self.site.default_lock().await?;
+        if default.is_some() {
+            SiteHistory::note_object_lock(&self.maintainer.context, self.record.id, true).await;
+        }
         let check = LockCheck { time, generation, default, sample: repository.sample_locks().await? };
         let locks = self.update_locks(|locks| locks.observe(&check)).await?;
         let Some((cursor, default)) = locks.due(&check).zip(default) else { return Ok(None) };
