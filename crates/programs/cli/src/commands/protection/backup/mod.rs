@@ -14,7 +14,7 @@ use crate::commands::cluster::job;
 use crate::commands::examples;
 use crate::commands::protection::policy::site_name;
 use crate::ui::problem;
-use crate::ui::{Output, text};
+use crate::ui::{Output, notify, text};
 use crate::{CliError, Invocation, Result};
 
 /// Backup commands.
@@ -65,8 +65,26 @@ pub async fn run_now(
     client: &Client,
     output: &mut Output,
 ) -> Result<()> {
-    let started = client.run_backup(policy.id, shrinkage, full).await?;
+    // After a recovery, a promotion or an adoption, such a policy starts a backup by itself.
+    let lacks_base = policy.spec.continuous.is_some() && policy.targets.iter().any(|target| target.base.is_none());
+    let started = match client.run_backup(policy.id, shrinkage, full).await {
+        Err(error) if lacks_base && !detach && error.kind() == ErrorKind::Conflict => {
+            Box::pin(wait_for_open_jobs(&policy.spec.name, client, output)).await?;
+            client.run_backup(policy.id, shrinkage, full).await?
+        }
+        result => result?,
+    };
     follow(policy, &started, detach, client, output).await
+}
+
+/// Waits until the running backups of a policy have ended, with whatever result.
+async fn wait_for_open_jobs(policy: &str, client: &Client, output: &Output) -> Result<()> {
+    for target in client.policy(policy).await?.targets {
+        let Some(name) = target.open_job.map(JobName::backup) else { continue };
+        notify(output.format(), &format!("waiting for job {name}, which is already backing up the policy"));
+        job::watch(&name, client, output).await?;
+    }
+    Ok(())
 }
 
 /// Waits for all copies of the run to which the job `started` belongs, or only shows their jobs if `detach`.
