@@ -203,8 +203,10 @@ fn spawn_storage(runner: &TaskRunner, member: &Member) {
     let freed = FreedCollector::new(state(), volumes(), deletions);
     runner.spawn("gc freed", OnceChecked { guard: guard(), task: freed });
 
-    runner.spawn("placement rules", RuleEnforcer::new(state(), member.mover(), member.pace.subscribe()));
-    runner.spawn("oversized groups", Divider::new(state(), member.mover(), member.pace.subscribe()));
+    let enforcer = RuleEnforcer::new(state(), member.mover(), member.pace.subscribe());
+    runner.spawn("placement rules", OnceChecked { guard: guard(), task: enforcer });
+    let divider = Divider::new(state(), member.mover(), member.pace.subscribe());
+    runner.spawn("oversized groups", OnceChecked { guard: guard(), task: divider });
     runner.spawn("best-effort rules", RuleSuspender::new(state(), member.survey.clone()));
     let conversion = ConverterContext {
         state: state(),
@@ -215,7 +217,7 @@ fn spawn_storage(runner: &TaskRunner, member: &Member) {
         backed_up: Arc::new(VerifiedBackups::default()),
         pace: member.pace.subscribe(),
     };
-    runner.spawn("erasure coding", Converter::new(conversion));
+    runner.spawn("erasure coding", OnceChecked { guard: guard(), task: Converter::new(conversion) });
     runner.spawn("disk monitor", DiskMonitor::new(state(), member.survey.clone()));
     runner.spawn("capacity history", Sampler::new(member.survey.clone()));
     runner.spawn("volume monitor", VolumeMonitor::new(state(), volumes()));
