@@ -32,8 +32,7 @@ impl Verification {
             remedies.extend(backups);
         }
         if self.overwritten_objects > 0 {
-            causes
-                .push(text!("objects were overwritten or deleted ({})", Span::value(self.overwritten_objects)));
+            causes.push(text!("objects were overwritten or deleted ({})", Span::value(self.overwritten_objects)));
             remedies.push(Remedy::find_overwriter(site));
         }
         remedies.push(Remedy::accept_protection(site));

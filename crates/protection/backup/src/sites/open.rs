@@ -35,7 +35,7 @@ pub enum OpenError {
     /// The URL does not hold the expected repository.
     #[error(
         "site {site:?} on node {node}: {url} {found}, expected repository {expected}; mount the correct volume and \
-         run the backup again"
+         run the backup again, or if objects were deleted, see docs/sites.md#restore-after-an-attack"
     )]
     WrongRepository {
         /// The site name.
@@ -67,7 +67,8 @@ impl OpenError {
             )
             .remedy(Remedy::test_site(site)),
             Self::WrongRepository { site, url, node, found, expected } => text!(
-                "site \"{}\" on node {}: {} {}, expected repository {}; mount the correct volume and run the backup again",
+                "site \"{}\" on node {}: {} {}, expected repository {}; mount the correct volume and run the backup again, \
+                 or if objects were deleted, see docs/sites.md#restore-after-an-attack",
                 Span::site(site),
                 Span::node(node),
                 Span::address(url),

@@ -86,7 +86,9 @@ impl DamageLog {
 
     pub(crate) fn mark_undeletable(&self, name: &str) {
         if let Some(damage) = self.0.lock().get_mut(name) {
-            damage.reason.push_str("; the site's credentials may not delete it, so delete it yourself and verify again");
+            damage
+                .reason
+                .push_str("; the site's credentials may not delete it, so delete it yourself and verify again");
         }
     }
 

@@ -84,7 +84,8 @@ impl Inventory {
             verify(item).await?;
         }
         let damage = self.shared.damage.take();
-        let overwritten = damage.iter().filter(|damage| !damage.is_repaired && rewritten_copies.contains(&damage.name)).count();
+        let overwritten =
+            damage.iter().filter(|damage| !damage.is_repaired && rewritten_copies.contains(&damage.name)).count();
         Ok(MetadataRepair { damage, cursor, overwritten })
     }
 }
