@@ -25,8 +25,9 @@ use wire::{ErrorCode, Requester};
 
 use super::FileHandle;
 use crate::cache::Stamp;
+use crate::lease::ReadAudit;
 use crate::lease::tree::Entry;
-use crate::{Node, Result, Stat, Version, Vfs};
+use crate::{CACHE_TTL, Node, Result, Stat, Version, Vfs};
 
 /// The blocks of a longer file leave the cache behind its sequential reader, in bytes.
 const CACHED_FILE_BYTES_MAX: u64 = 96 << 20;
@@ -479,6 +480,9 @@ impl Vfs {
     /// whether it did.
     async fn prefetch_siblings(&self, stat: &Stat) -> bool {
         let Some(files) = self.choose_siblings(stat) else { return false };
+        if files.len() > 1 && Box::pin(self.may_be_audited_without_export()).await {
+            return false;
+        }
         let lins: Vec<_> = files.iter().map(|file| file.lin).collect();
         let parts = Parts { xattrs: false, content: true };
         let Ok(inodes) = self.client.describe_all(&lins, parts, None).await else { return false };
@@ -500,6 +504,23 @@ impl Vfs {
             });
         self.tasks.spawn("read-ahead", OnError::Log, Requester::propagate(load));
         true
+    }
+
+    /// Returns whether this is a mount without an export, while some export may audit reads. The answer is up to [`CACHE_TTL`] old.
+    async fn may_be_audited_without_export(&self) -> bool {
+        // The nodes leave the audit of a server's reads to the server.
+        if self.is_smb_server() || self.client.attachment().is_some() {
+            return false;
+        }
+        let now = self.clock.now();
+        let known = self.local.lock().read_audit.filter(|known| now < known.until);
+        if let Some(known) = known {
+            return known.is_on;
+        }
+        let Ok(exports) = self.client.exports().await else { return true };
+        let is_on = exports.iter().any(|export| export.audit_reads);
+        self.local.lock().read_audit = Some(ReadAudit { is_on, until: now + CACHE_TTL });
+        is_on
     }
 
     fn choose_siblings(&self, stat: &Stat) -> Option<Vec<Sibling>> {

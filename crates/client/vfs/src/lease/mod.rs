@@ -80,6 +80,14 @@ struct Refusal {
     until: Instant,
 }
 
+/// Whether any export audits reads.
+#[derive(Clone, Copy)]
+pub struct ReadAudit {
+    pub is_on: bool,
+    /// When the cluster must be asked again.
+    pub until: Instant,
+}
+
 /// The leases and the change log, which change together.
 pub struct Local {
     pub tree: LeasedTree,
@@ -89,6 +97,8 @@ pub struct Local {
     pub lost_names: LostNames,
     /// The export's settings as of the last poll.
     pub attachment: Option<Attachment>,
+    /// Only for a mount without an export.
+    pub read_audit: Option<ReadAudit>,
     /// The files that are losing a name at the moment. They must not be opened without telling the cluster.
     pub unlinking: Vec<Lin>,
     pub last_rmdir: Option<Instant>,
@@ -121,6 +131,7 @@ impl Local {
             losses: Losses::default(),
             lost_names: LostNames::default(),
             attachment,
+            read_audit: None,
             unlinking: Vec::new(),
             last_rmdir: None,
             epoch: Some(Epoch { session, number: 0 }),
