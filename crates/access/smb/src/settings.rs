@@ -434,15 +434,39 @@ full_audit:success = create_file{}
     }
 }
 
-/// Names snapshots as Previous Versions requires.
+/// The most snapshots that Previous Versions offers. Each takes 50 bytes of a single reply, and a client whose buffer of 64 KiB is too
+/// small for that gets none.
+const VERSIONS_MAX: usize = 1000;
+
+/// Returns whether each snapshot is offered: the newest, and of the others the first of each period, which doubles until they are few
+/// enough. A new snapshot thus changes little. `snapshots` starts with the oldest.
+fn offered_versions(snapshots: &[Snapshot]) -> Vec<bool> {
+    let mut offered = vec![true; snapshots.len()];
+    let older = snapshots.len().saturating_sub(VERSIONS_MAX / 2);
+    for shift in 0..i64::BITS {
+        if offered.iter().filter(|is_offered| **is_offered).count() <= VERSIONS_MAX {
+            break;
+        }
+        let mut previous = None;
+        for (is_offered, snapshot) in offered.iter_mut().zip(snapshots).take(older) {
+            let period = snapshot.created.seconds >> shift;
+            *is_offered = previous.replace(period) != Some(period);
+        }
+    }
+    offered
+}
+
+/// Names snapshots as Previous Versions requires. Those that it does not offer lack the `@`, so Samba passes over them.
 pub fn name_by_time(snapshots: &mut [Snapshot]) {
     snapshots.sort_by_key(|snapshot| (snapshot.created.seconds, snapshot.id));
+    let offered = offered_versions(snapshots);
     let mut previous = i64::MIN;
-    for snapshot in snapshots {
+    for (snapshot, is_offered) in snapshots.iter_mut().zip(offered) {
         // SMB identifies a version by its second, so one that is taken moves the snapshot to the next.
         previous = snapshot.created.seconds.max(previous.saturating_add(1));
         if let Ok(time) = jiff::Timestamp::from_second(previous) {
-            snapshot.name = time.strftime("@GMT-%Y.%m.%d-%H.%M.%S").to_string();
+            let mark = if is_offered { "@" } else { "" };
+            snapshot.name = format!("{mark}{}", time.strftime("GMT-%Y.%m.%d-%H.%M.%S"));
         }
     }
 }
@@ -613,9 +637,8 @@ pub mod tests {
         assert!(text.contains("\nfruit:ignore_zero_aces = no\n") && !text.contains("acl allow execute always"));
     }
 
-    #[test]
-    fn snapshots_of_one_second_get_distinct_names() {
-        let snapshot = |(id, seconds)| Snapshot {
+    const fn snapshot(id: u64, seconds: i64) -> Snapshot {
+        Snapshot {
             id: SnapshotId(id),
             name: String::new(),
             revision: Revision(id),
@@ -623,8 +646,27 @@ pub mod tests {
             state: SnapshotState::Live,
             pins: 0,
             locked_until: None,
+        }
+    }
+
+    #[test]
+    fn versions_of_a_year_of_hourly_snapshots_fit_into_one_reply() {
+        let offered_hours = |hours: u32| {
+            let mut snapshots: Vec<_> = (0..hours).map(|hour| snapshot(hour.into(), i64::from(hour) * 3600)).collect();
+            name_by_time(&mut snapshots);
+            let offered = snapshots.into_iter().filter(|snapshot| snapshot.name.starts_with("@GMT-"));
+            offered.map(|snapshot| snapshot.id.0).collect::<Vec<_>>()
         };
-        let mut snapshots = [(4, 9), (2, 5), (1, 5), (3, 6)].map(snapshot);
+        assert_eq!(offered_hours(1000).len(), 1000);
+        let year = offered_hours(8760);
+        assert!(year.len() * 50 < 60_000, "{} versions", year.len());
+        assert!(year[0] == 0 && year.windows(2).all(|pair| pair[1] - pair[0] <= 24), "a day has no version");
+        assert!(year.ends_with(&Vec::from_iter(8260..8760)));
+    }
+
+    #[test]
+    fn snapshots_of_one_second_get_distinct_names() {
+        let mut snapshots = [(4, 9), (2, 5), (1, 5), (3, 6)].map(|(id, seconds)| snapshot(id, seconds));
         name_by_time(&mut snapshots);
         let expected =
             [(1, 5), (2, 6), (3, 7), (4, 9)].map(|(id, second)| (id, format!("@GMT-1970.01.01-00.00.0{second}")));
