@@ -34,7 +34,7 @@ const OPEN_FILES_MAX: i32 = 1024;
 /// A read-only database is only scanned, one family at a time.
 const READ_ONLY_FILES_MAX: i32 = 64;
 /// The size at which RocksDB starts a new text log. It adds several KiB for each flush, and by default never starts one.
-const LOG_FILE_BYTES: usize = 2 << 20;
+const LOG_FILE_BYTES: usize = 512 << 10;
 /// The text logs that are kept, including the current one and those of earlier runs.
 const LOG_FILES_MAX: usize = 4;
 /// The size at which RocksDB rewrites the MANIFEST, unless it is less than six times its live contents. The default of 1 GiB

@@ -142,7 +142,10 @@ fn write_crosses_each_link_once_and_keeps_it_busy() {
         let share = |steps: usize, time: Duration| (steps * STEP) as f64 / time.as_secs_f64() / RATE as f64;
         let shares: Vec<_> = times.windows(2).map(|pair| share(1, pair[1] - pair[0])).collect();
         let busy_steps = shares.iter().filter(|share| **share >= 0.85).count();
-        assert!(busy_steps >= 4 && share(8, times[8] - times[0]) >= 0.7, "the last link carried {shares:.2?} of its rate");
+        assert!(
+            busy_steps >= 4 && share(8, times[8] - times[0]) >= 0.7,
+            "the last link carried {shares:.2?} of its rate"
+        );
         assert_eq!(
             [0, 1, 2].map(|node| tenths(world.sent_bytes(&network.client, network.node(node)), LENGTH)),
             [10, 0, 0]
