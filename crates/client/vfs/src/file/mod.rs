@@ -393,6 +393,12 @@ impl Vfs {
             }
             None => {}
         }
+        let is_open = open_files.contains_key(&lin);
+        drop(open_files);
+        if !is_open {
+            // Its map holds the data that this client has written as tails, and would stay until the cache is full.
+            self.extents.remove(Node::head(lin));
+        }
         Unlinking { vfs: self, lin }
     }
 
