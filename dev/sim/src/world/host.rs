@@ -143,7 +143,11 @@ impl Host for ProcessHost {
     fn delay(&self, point: DelayPoint) -> BoxFuture<'static, ()> {
         let delay = self.draw_delay(point);
         if !delay.is_zero() {
-            return Box::pin(tokio::time::sleep(delay));
+            let (work, sleep) = (self.life.machine.begin_work(), tokio::time::sleep(delay));
+            return Box::pin(async move {
+                sleep.await;
+                drop(work);
+            });
         }
         let yields = self.seed.below(4);
         Box::pin(async move {

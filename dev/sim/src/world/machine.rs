@@ -25,6 +25,8 @@ struct Inner {
     dir: PathBuf,
     clock_offset: Arc<AtomicI64>,
     settings: Mutex<Settings>,
+    /// Each piece of blocking work holds a clone while it is delayed.
+    work: Arc<()>,
     network: Network,
     trace: Trace,
 }
@@ -51,6 +53,7 @@ impl Machine {
             dir,
             clock_offset: Arc::default(),
             settings: Mutex::default(),
+            work: Arc::default(),
             network,
             trace,
         }))
@@ -96,6 +99,16 @@ impl Machine {
     pub fn jump_clock(&self, nanoseconds: i64) {
         self.record(format_args!("steps its clock by {nanoseconds} ns"));
         self.0.clock_offset.fetch_add(nanoseconds, Ordering::Relaxed);
+    }
+
+    /// Marks the machine as busy until the result is dropped.
+    pub(super) fn begin_work(&self) -> Arc<()> {
+        Arc::clone(&self.0.work)
+    }
+
+    /// Returns whether any blocking work, or a batch of a writer, is under way.
+    pub fn is_busy(&self) -> bool {
+        Arc::strong_count(&self.0.work) > 1
     }
 
     /// Moves the monotonic clock forward, but not the wall clock. All timers that end within `time` fire at once.

@@ -33,6 +33,10 @@ pub(super) fn skip_to(world: &World, machines: &Machines<'_>, time: Duration) {
         follower.skip_monotonic_time(skipped);
         world.advance(FOLLOWER_PAUSE);
     }
+    // A write that seems to take a day would make the leader resign, as it does for a hung disk.
+    while machines.leader.is_busy() {
+        world.advance(Duration::from_millis(1));
+    }
     machines.leader.skip_monotonic_time(skipped);
     world.advance(if machines.followers.is_empty() { LONE_PAUSE } else { LEADER_PAUSE });
     machines.client.skip_monotonic_time(skipped);
