@@ -48,6 +48,9 @@ use crate::{BlockStoreError, Result};
 
 const OPEN_FILES_MAX: i32 = 128;
 const WRITE_BUFFER_BYTES: usize = 16 << 20;
+/// Evicts the blocks of deleted tables, which would otherwise fill the cache however small the index is. RocksDB gives up on a table
+/// once a hit is less likely than 0.1 %.
+const EVICT_DELETED_TABLES: &str = "uncache_aggressiveness=690";
 /// The size at which RocksDB starts a new text log. It adds several KiB for each flush, and by default never starts one.
 const LOG_FILE_BYTES: usize = 1 << 20;
 /// The text logs that are kept, including the current one and those of earlier runs.
@@ -356,7 +359,7 @@ fn options(cache: &Cache) -> rocksdb::Options {
     options.set_max_manifest_file_size(MANIFEST_BYTES);
     options.set_max_open_files(OPEN_FILES_MAX);
     options.set_write_buffer_size(WRITE_BUFFER_BYTES);
-    options
+    options.get_options_from_string(EVICT_DELETED_TABLES).expect("the pinned RocksDB has this option")
 }
 
 fn index_error(path: &Path, operation: &'static str, source: rocksdb::Error) -> BlockStoreError {
@@ -404,5 +407,26 @@ mod tests {
         // The filter alone has over a byte for each key.
         let uncached = index.with_db("read", |db| db.property_int_value("rocksdb.estimate-table-readers-mem"));
         assert!(uncached.as_ref().is_ok_and(|bytes| bytes.unwrap() < KEYS / 10), "{uncached:?} bytes");
+    }
+
+    #[test]
+    fn cache_does_not_keep_the_blocks_of_deleted_tables() {
+        let dir = tempfile::tempdir().unwrap();
+        let cache = crate::Cache::default().index;
+        let index = Index::open(dir.path(), &cache).unwrap();
+        let rewrite_and_read = |round: u8| {
+            let mut batch = WriteBatch::default();
+            (0..1000_u64).for_each(|key| batch.put(key.to_be_bytes(), [round; 100]));
+            index.write(batch).unwrap();
+            let compact_and_read = |db: &DB| {
+                db.compact_range(None::<&[u8]>, None::<&[u8]>);
+                Ok(db.iterator(IteratorMode::Start).count())
+            };
+            assert!(index.with_db("read", compact_and_read).unwrap() >= 1000);
+            cache.get_usage()
+        };
+        let usage = Vec::from_iter((0..10).map(rewrite_and_read));
+        // The previous table is deleted in the background.
+        assert!(usage[0] > 100_000 && usage[9] < 3 * usage[0], "{usage:?}");
     }
 }

@@ -27,6 +27,9 @@ const MEMTABLE_BYTES: usize = 32 << 20;
 const MEMTABLES_BYTES: usize = 128 << 20;
 /// The initial size of the block cache, shared by all families. It includes their indexes and filters.
 pub const CACHE_BYTES: usize = 128 << 20;
+/// Evicts the blocks of deleted tables, which would otherwise fill the cache however little metadata there is. RocksDB gives up on a
+/// table once a hit is less likely than 0.1 %.
+const EVICT_DELETED_TABLES: &str = "uncache_aggressiveness=690";
 /// Fraction of the `dentry` memtable used for its Bloom filter: about two bytes per name.
 const NAMES_BLOOM_RATIO: f64 = 0.02;
 /// Bounds memory and file descriptors.
@@ -556,7 +559,7 @@ fn family_options(cache: &Cache) -> Options {
     options.set_bottommost_compression_type(DBCompressionType::Zstd);
     // Level 1: the default spends most of a compaction on incompressible inline data. -14 is the default window.
     options.set_bottommost_compression_options(-14, 1, 0, 0, true);
-    options
+    options.get_options_from_string(EVICT_DELETED_TABLES).expect("the pinned RocksDB has this option")
 }
 
 fn failed(dir: &Path, step: &'static str) -> impl FnOnce(rocksdb::Error) -> StoreError {
@@ -595,6 +598,24 @@ mod tests {
         let uncached =
             database.db.property_int_value_cf(family, "rocksdb.estimate-table-readers-mem").unwrap().unwrap();
         assert!(uncached < KEYS / 10, "{uncached} bytes");
+    }
+
+    #[test]
+    fn cache_does_not_keep_the_blocks_of_deleted_tables() {
+        let dir = tempfile::tempdir().unwrap();
+        let database = Database::open(dir.path()).unwrap();
+        let family = database.family(Family::Inode);
+        let rewrite_and_read = |round: u8| {
+            let mut batch = WriteBatch::default();
+            (0..1000_u64).for_each(|key| batch.put_cf(family, key.to_be_bytes(), [round; 100]));
+            database.write(batch).unwrap();
+            database.db.compact_range_cf(family, None::<&[u8]>, None::<&[u8]>);
+            assert_eq!(database.db.iterator_cf(family, rocksdb::IteratorMode::Start).count(), 1000);
+            database.cache.get_usage()
+        };
+        let usage = Vec::from_iter((0..10).map(rewrite_and_read));
+        // The previous table is deleted in the background.
+        assert!(usage[0] > 100_000 && usage[9] < 3 * usage[0], "{usage:?}");
     }
 
     /// Returns the names and sizes of the files that start with `prefix`, except those that RocksDB deletes meanwhile.
