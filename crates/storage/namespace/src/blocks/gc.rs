@@ -159,9 +159,14 @@ fn examine(mapping: MappingKey, key: &[u8], used: Option<MappingKey>, left: &mut
     (used == Some(mapping)).then_some(Found::Use)
 }
 
+/// Returns the key range that a search scans in each table.
+fn all_rows(mapping: &MappingKey, search: &SearchRow) -> KeyRange {
+    mapping.range_of_part(search.part.clone().unwrap_or(0..search.block_length))
+}
+
 /// Returns the key range that a search has yet to scan.
 fn rows_left(mapping: &MappingKey, search: &SearchRow) -> KeyRange {
-    let mut rows = mapping.range(search.block_length);
+    let mut rows = all_rows(mapping, search);
     if rows.start < search.from {
         rows.start.clone_from(&search.from);
     }
@@ -183,19 +188,27 @@ impl Transaction<'_> {
             self.progress.last_clone_over_history = Some(self.revision());
         }
         let mut searches = Vec::new();
-        for (mapping, BlockExtentRow { pg, block_length, block_born, .. }) in std::mem::take(&mut self.released) {
+        let mut unused = Vec::new();
+        for (mapping, released) in std::mem::take(&mut self.released) {
             if self.is_searched(&mapping)? {
                 continue;
             }
+            let BlockExtentRow { pg, block_length, block_born, .. } = released.row;
             let block_born = self.has_level_4()?.then_some(block_born);
-            let search = SearchRow { pg, block_length, searched: SearchTable::Head, from: Vec::new(), block_born };
-            if searches.len() < MAPPINGS_PER_STEP_MAX {
-                searches.push((mapping, search));
-            } else {
+            let may_be_packed = released.row.length < block_length && self.has_level_4()?;
+            let part = if may_be_packed { self.part_of(&mapping)? } else { None };
+            let search =
+                SearchRow { pg, block_length, searched: SearchTable::Head, from: Vec::new(), block_born, part };
+            if searches.len() + unused.len() >= MAPPINGS_PER_STEP_MAX {
                 self.save_search(&mapping, &search);
+            } else if search.part.as_ref().is_some_and(|part| released.was_only_use_of(part)) {
+                unused.push(mapping);
+            } else {
+                searches.push((mapping, search));
             }
         }
-        self.search(searches)
+        unused.extend(self.search(searches)?);
+        self.remove_mappings(unused)
     }
 
     /// Must follow each clone into a file, once the extents that it replaces have been dropped.
@@ -217,7 +230,8 @@ impl Transaction<'_> {
         for (mapping, _) in &saved {
             self.end_search(mapping)?;
         }
-        self.search(saved)
+        let unused = self.search(saved)?;
+        self.remove_mappings(unused)
     }
 
     /// Cancels the saved search for a mapping, if any.
@@ -239,20 +253,26 @@ impl Transaction<'_> {
         self.progress.searches += 1;
     }
 
-    /// Runs searches up to the row limit and frees the blocks found unused.
-    fn search(&mut self, searches: Vec<Search>) -> Result<()> {
+    /// Runs searches up to the row limit and returns the mappings found unused.
+    fn search(&mut self, searches: Vec<Search>) -> Result<Vec<MappingKey>> {
         let mut left = ROWS_PER_STEP_MAX;
         let in_head = |(_, search): &Search| search.searched == SearchTable::Head;
         let (head, mut history): (Vec<_>, Vec<_>) = searches.into_iter().partition(in_head);
         for (mapping, search) in self.search_family(Extents::FAMILY, head, &mut left)? {
             // This passes the older versions of the first key even if they are tombstones.
-            let first = search.block_born.map(|born| history_key(&mapping.range(search.block_length).start, born));
+            let first = search.block_born.map(|born| history_key(&all_rows(&mapping, &search).start, born));
             let from = first.unwrap_or_default();
             history.push((mapping, SearchRow { searched: SearchTable::History, from, ..search }));
         }
         let unused = self.search_family(Extents::HISTORY, history, &mut left)?;
-        let mut references = self.references_of(unused.iter().map(|(mapping, _)| *mapping).collect())?;
-        for (mapping, _) in unused {
+        self.budget.charge(ROWS_PER_STEP_MAX - left);
+        Ok(unused.into_iter().map(|(mapping, _)| mapping).collect())
+    }
+
+    /// Removes unused mappings, and frees the blocks that have no other.
+    fn remove_mappings(&mut self, unused: Vec<MappingKey>) -> Result<()> {
+        let mut references = self.references_of(unused.clone())?;
+        for mapping in unused {
             let others = references.entry(mapping.block).or_default();
             if !others.is_empty() {
                 self.delete::<References>(&mapping);
@@ -264,7 +284,6 @@ impl Transaction<'_> {
                 self.release_location(mapping.block, &location, self.quarantine_start())?;
             }
         }
-        self.budget.charge(ROWS_PER_STEP_MAX - left);
         Ok(())
     }
 

@@ -5,15 +5,21 @@
 //! range scan finds them. Most blocks have one mapping. A block that is cloned, or that packs scattered writes, has
 //! several, and each then has a `reference` row. The block dies with its last mapping. Unlike counts, these rows are
 //! idempotent to write and can be verified individually.
+//!
+//! The rows of a packed block also say which *part* of it each mapping has, so that a scan need not pass the hundreds of extents that
+//! follow a page of an image. Trimming keeps an extent within its part. A clone may not, so it resets the rows that it touches.
 
-use types::Revision;
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use types::{NewExtent, Revision};
 
 use crate::error::Result;
 use crate::schema::family::Family;
-use crate::schema::keys::{ExtentKey, KeyRange, MappingKey};
-use crate::schema::rows::{BlockExtentRow, ExtentRow, Present, Stamped};
+use crate::schema::keys::{ContentKey, ExtentKey, KeyRange, MappingKey};
+use crate::schema::rows::{BlockExtentRow, ExtentRow, ReferenceRow, Stamped};
 use crate::schema::tables::{Extents, References, Table as _, Versioned as _};
-use crate::storage::{Pair, Rows, Transaction, decode_key, decode_row, split_history_key};
+use crate::storage::{Pair, Read as _, Rows, Transaction, decode_key, decode_row, split_history_key};
 
 /// An extent, in the head or the history, that uses a block.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,6 +34,20 @@ pub struct Use {
     pub offset: u64,
     pub mapping: MappingKey,
     pub row: BlockExtentRow,
+}
+
+/// An extent that has been deleted for good.
+pub struct Released {
+    pub row: BlockExtentRow,
+    pub table: Family,
+}
+
+impl Released {
+    /// Returns whether no other extent can use the mapping. A head extent that has its whole part was never trimmed, so it has
+    /// neither neighbours nor older versions.
+    pub fn was_only_use_of(&self, part: &Range<u32>) -> bool {
+        self.table == Extents::FAMILY && self.row.part() == *part
+    }
 }
 
 /// Iterates over the block extents in a key range: first the head, then the history.
@@ -58,10 +78,10 @@ pub fn first_use(rows: &dyn Rows, mapping: MappingKey, block_length: u32) -> Res
 }
 
 impl Transaction<'_> {
-    /// Queues the mapping of a permanently deleted extent for garbage collection.
-    pub fn release_extent(&mut self, key: ExtentKey, row: &ExtentRow) {
+    /// Queues the mapping of an extent that has been permanently deleted from `table` for garbage collection.
+    pub fn release_extent(&mut self, table: Family, key: ExtentKey, row: &ExtentRow) {
         if let ExtentRow::Block(row) = row {
-            self.released.insert(MappingKey::of(key, row), row.clone());
+            self.released.insert(MappingKey::of(key, row), Released { row: row.clone(), table });
         }
     }
 
@@ -80,7 +100,7 @@ impl Transaction<'_> {
     pub fn release_history_extent(&mut self, history_key: &[u8], value: &[u8]) -> Result<usize> {
         let row: Stamped<ExtentRow> = decode_row(Extents::HISTORY, history_key, value)?;
         let (key, _) = split_history_key::<Extents>(history_key)?;
-        self.release_extent(decode_key(Extents::HISTORY, key)?, &row.row);
+        self.release_extent(Extents::HISTORY, decode_key(Extents::HISTORY, key)?, &row.row);
         Ok(row.row.weight())
     }
 
@@ -88,6 +108,9 @@ impl Transaction<'_> {
     pub fn share(&mut self, from: MappingKey, key: ExtentKey, row: BlockExtentRow) -> Result<()> {
         let to = MappingKey::of(key, &row);
         self.add_mapping(from, to);
+        if from == to && self.part_of(&to)?.is_some() {
+            self.put::<References>(&to, &ReferenceRow::default());
+        }
         self.end_search(&to)?;
         self.copy_digest(&row)?;
         self.put_extent(key, ExtentRow::Block(row))
@@ -96,8 +119,30 @@ impl Transaction<'_> {
     /// Records that the block of a known mapping may have another.
     pub fn add_mapping(&mut self, known: MappingKey, other: MappingKey) {
         if known != other {
-            self.put::<References>(&known, &Present);
-            self.put::<References>(&other, &Present);
+            self.put::<References>(&known, &ReferenceRow::default());
+            self.put::<References>(&other, &ReferenceRow::default());
         }
+    }
+
+    /// Records the mappings of the new blocks that have several, with their parts.
+    pub fn add_packed_mappings(&mut self, content: ContentKey, extents: &[NewExtent]) {
+        let mut parts = BTreeMap::<MappingKey, Range<u32>>::new();
+        for NewExtent { extent, .. } in extents {
+            let row = BlockExtentRow::new(extent, self.revision());
+            let mapping = MappingKey::of(ExtentKey { content, offset: extent.offset }, &row);
+            let own = row.part();
+            let part = parts.entry(mapping).or_insert(own.clone());
+            *part = part.start.min(own.start)..part.end.max(own.end);
+        }
+        let parts = Vec::from_iter(parts);
+        let blocks = parts.chunk_by(|(mapping, _), (next, _)| mapping.block == next.block);
+        for (mapping, part) in blocks.filter(|mappings| mappings.len() > 1).flatten() {
+            self.put::<References>(mapping, &ReferenceRow { part: Some(part.clone()) });
+        }
+    }
+
+    /// Returns the part of its block to which a mapping is confined, if any.
+    pub fn part_of(&self, mapping: &MappingKey) -> Result<Option<Range<u32>>> {
+        Ok(self.row::<References>(mapping)?.and_then(|row| row.part))
     }
 }

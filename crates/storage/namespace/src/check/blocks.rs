@@ -4,6 +4,7 @@
 //! are compared with the `block` rows as multisets.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use types::{BLOCK_LENGTH_MAX, BlockId, BlockLocation, SiteId, TieredUsage};
 
@@ -37,8 +38,17 @@ impl Checker<'_> {
             self.expect(in_use, found.family, &found.key, "block is not registered as live in this placement group");
             self.block_metadata(&found)?;
             if self.has_references(block)? {
-                let named = rows.row::<References>(&found.mapping)?.is_some();
-                self.expect(named, found.family, &found.key, "mapping is missing from the block's references");
+                let named = rows.row::<References>(&found.mapping)?;
+                self.expect(
+                    named.is_some(),
+                    found.family,
+                    &found.key,
+                    "mapping is missing from the block's references",
+                );
+                let used = found.row.part();
+                let is_within = |part: Range<u32>| part.start <= used.start && used.end <= part.end;
+                let fits = named.and_then(|row| row.part).is_none_or(is_within);
+                self.expect(fits, found.family, &found.key, "extent lies outside the part of its mapping");
             } else if in_use && self.is_first(&found)? {
                 checksum.add(&block.encode());
             }

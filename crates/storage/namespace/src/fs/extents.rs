@@ -9,7 +9,7 @@ use crate::error::{Failure, Result, out_of_range};
 use crate::fs::truncate::Truncations;
 use crate::schema::keys::{ContentKey, ExtentKey, Key as _, KeyRange, MappingKey};
 use crate::schema::rows::{BlockExtentRow, ExtentRow, end_of};
-use crate::schema::tables::Extents;
+use crate::schema::tables::{Extents, Table as _};
 use crate::storage::{KeyAndVersion, ReadPoint, Retired, Transaction, tree, versions};
 
 /// Total weight of the extents read per batch.
@@ -78,6 +78,10 @@ impl Transaction<'_> {
         check_shape(extents)?;
         self.claim_blocks(extents)?;
         self.budget.charge(extents.len());
+        let records_parts = extents.len() > 1 && self.has_level_4()?;
+        if records_parts {
+            self.add_packed_mappings(content, extents);
+        }
         let mut replaced = 0;
         let mut first_mappings = BTreeMap::new();
         for new in extents {
@@ -86,6 +90,7 @@ impl Transaction<'_> {
             let row = BlockExtentRow::new(extent, self.revision());
             let mapping = MappingKey::of(key, &row);
             match first_mappings.get(&extent.block) {
+                Some(_) if records_parts => {}
                 Some(&first) => self.add_mapping(first, mapping),
                 None => {
                     first_mappings.insert(extent.block, mapping);
@@ -225,7 +230,7 @@ impl Transaction<'_> {
             self.note_dropped(key, end_of(key.offset, row))?;
         }
         if self.delete_version_as_of::<Extents>(&key, death)? == Retired::Gone {
-            self.release_extent(key, row);
+            self.release_extent(Extents::FAMILY, key, row);
         }
         Ok(())
     }

@@ -17,7 +17,9 @@ use crate::schema::family::Family;
 use crate::schema::keys::{
     ChangedKey, DeadKey, EntryKey, GroupBlockKey, Key as _, KeyRange, LinkKey, MappingKey, Named, UnderReplicatedKey,
 };
-use crate::schema::rows::{AuditCounts, BlockRow, ChangedRow, EntryRow, ExtentRow, Present, Stamped, Usage, encode};
+use crate::schema::rows::{
+    AuditCounts, BlockRow, ChangedRow, EntryRow, ExtentRow, Present, ReferenceRow, Stamped, Usage, encode,
+};
 use crate::schema::tables::{
     AuditClasses, AuditLog, Blocks, Changes, Deadlist, Entries, Extents, GroupBlocks, GroupUsages, Inodes, Links,
     Locations, Names, Pgs, Quotas, References, Scopes, Searches, Snapshots, Table, TailLengths, Tiered,
@@ -198,8 +200,8 @@ fn complete_references(store: &Database) -> Result<()> {
         match store.get(Family::Meta, &key)?.and_then(|first| MappingKey::decode(&first)) {
             None => store.put(Family::Meta, &key, &mapping.encode())?,
             Some(first) if first != mapping => {
-                put_row::<References>(store, &first, &Present)?;
-                put_row::<References>(store, &mapping, &Present)?;
+                put_row::<References>(store, &first, &ReferenceRow::default())?;
+                put_row::<References>(store, &mapping, &ReferenceRow::default())?;
             }
             Some(_) => {}
         }

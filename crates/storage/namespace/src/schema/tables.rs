@@ -17,7 +17,7 @@ use crate::schema::keys::{
 use crate::schema::rows::{
     AccountUsage, BacklogRow, BlockRow, CachedResultRow, ChangedRow, CooldownRow, EntryRow, EventBlockRow, ExtentRow,
     FreedRow, HandleRow, InodeRow, LeaseRow, LockRow, MissingRow, OrphanRow, PinRow, Present, QuotaRow, RecallRow,
-    RecordRow, RecountRow, RemovalRow, SearchRow, SessionRow, ShareRow, SnapshotRow, SummaryRow,
+    RecordRow, RecountRow, ReferenceRow, RemovalRow, SearchRow, SessionRow, ShareRow, SnapshotRow, SummaryRow,
 };
 
 /// A column family with typed keys and rows.
@@ -94,7 +94,7 @@ tables! {
     Names: Name, NameKey => u64;
     Orphans: Orphan, OrphanKey => OrphanRow;
     Blocks: Block, BlockId => BlockRow;
-    References: Reference, MappingKey => Present;
+    References: Reference, MappingKey => ReferenceRow;
     Searches: Search, MappingKey => SearchRow;
     Opens: Open, OpenKey => Option<Lin>;
     SessionHandle: SessionHandle, SessionHandleKey => HandleRow;

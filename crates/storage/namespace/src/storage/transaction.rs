@@ -11,8 +11,8 @@ use crate::error::{Result, StoreError};
 use crate::schema::family::Family;
 use crate::schema::keys::{DeadKey, Key, KeyRange, MappingKey};
 use crate::schema::rows::{
-    self, AccountUsage, BlockExtentRow, LastConsistencyCheck, LastIds, LeaseCounts, Present, ProgressRow, QuotaCounts,
-    Stamped, Usage, encode, revision_and_rest, with_revision,
+    self, AccountUsage, LastConsistencyCheck, LastIds, LeaseCounts, Present, ProgressRow, QuotaCounts, Stamped, Usage,
+    encode, revision_and_rest, with_revision,
 };
 use crate::schema::tables::{Deadlist, Table, Versioned};
 use crate::storage::budget::{Budget, ROWS_MAX};
@@ -79,7 +79,7 @@ pub struct Transaction<'a> {
     /// Per session, the highest sequence number that may have a cached result, if known.
     pub last_results: BTreeMap<SessionId, u64>,
     /// Block mappings that lost an extent in this operation and await garbage collection.
-    pub released: BTreeMap<MappingKey, BlockExtentRow>,
+    pub released: BTreeMap<MappingKey, crate::blocks::mappings::Released>,
     /// By file, the extents that the operation has added less those that it has dropped, until it saves the inode.
     pub added_extents: BTreeMap<Lin, i64>,
     /// What the operation has added to and dropped from each content generation, until it saves the inode.

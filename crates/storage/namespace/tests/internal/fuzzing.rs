@@ -83,7 +83,8 @@ fn deferred_work_rows() -> Vec<Vec<u8>> {
     let orphans = OrphanKey { content, death: Revision(30) };
     let mapping = MappingKey { block, content, start: BLOCK_LENGTH_MAX.into() };
     let from = ExtentKey { content, offset: 4096 }.encode();
-    let search = SearchRow { pg: PgId(1), block_length: 5000, searched: SearchTable::Head, from, block_born: None };
+    let search =
+        SearchRow { pg: PgId(1), block_length: 5000, searched: SearchTable::Head, from, block_born: None, part: None };
     let deferred =
         [example_of::<Orphans>(&orphans, &OrphanRow { from: 4096 }), example_of::<Searches>(&mapping, &search)];
     deferred.into_iter().flatten().collect()

@@ -5,7 +5,7 @@ use types::{BlockId, Digest, PgId, Revision, SessionId};
 use super::fixture::{Fixture, Rows};
 use crate::schema::family::Family;
 use crate::schema::keys::{ContentKey, MappingKey};
-use crate::schema::rows::{BlockRow, Present, SearchRow, SearchTable};
+use crate::schema::rows::{BlockRow, ReferenceRow, SearchRow, SearchTable};
 use crate::schema::tables::{Blocks, References, Searches, TailLengths};
 use crate::session::GAPS_MAX;
 
@@ -38,11 +38,13 @@ fn detects_wrong_clone_references() {
     let both = [fixture.mapping(fixture.file), fixture.mapping(fixture.clone)];
     let none = |rows: &mut Rows<'_>| both.iter().for_each(|mapping| rows.delete::<References>(mapping));
     fixture.assert_detects(none, Family::Block, "block has 2 mappings but no reference rows");
+    let narrow = |rows: &mut Rows<'_>| rows.put::<References>(&both[0], &ReferenceRow { part: Some(1..2) });
+    fixture.assert_detects(narrow, Family::Extent, "outside the part of its mapping");
     let elsewhere = MappingKey { start: both[0].start + 1, ..both[0] };
-    let more = |rows: &mut Rows<'_>| rows.put::<References>(&elsewhere, &Present);
+    let more = |rows: &mut Rows<'_>| rows.put::<References>(&elsewhere, &ReferenceRow::default());
     fixture.assert_detects(more, Family::Reference, "no extent uses this mapping");
     let of_another = MappingKey { block: fixture.block(3), ..both[0] };
-    let more = |rows: &mut Rows<'_>| rows.put::<References>(&of_another, &Present);
+    let more = |rows: &mut Rows<'_>| rows.put::<References>(&of_another, &ReferenceRow::default());
     fixture.assert_detects(more, Family::Extent, "mapping is missing from the block's references");
 }
 
@@ -53,7 +55,7 @@ fn detects_invalid_search() {
     let pg = PgId(1);
     let block_length = 5000;
     let put = |rows: &mut Rows<'_>, mapping: &MappingKey, searched, from| {
-        rows.put::<Searches>(mapping, &SearchRow { pg, block_length, searched, from, block_born: None });
+        rows.put::<Searches>(mapping, &SearchRow { pg, block_length, searched, from, block_born: None, part: None });
     };
     let history = |rows: &mut Rows<'_>| put(rows, &mapping, SearchTable::History, Vec::new());
     fixture.assert_detects(history, Family::Search, "search skipped a use of the block");

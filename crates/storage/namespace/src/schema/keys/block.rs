@@ -1,5 +1,7 @@
 //! The keys of block mappings, repair and backfill.
 
+use std::ops::Range;
+
 use types::{BLOCK_LENGTH_MAX, BlockId, NodeId, PgId};
 
 use super::{ContentKey, ExtentKey, Field, KeyRange, KeyReader, UnderReplicatedKey, composite_key, composite_keys};
@@ -43,12 +45,16 @@ impl MappingKey {
 
     /// Returns the key range of all extents that can use this mapping.
     pub fn range(&self, block_length: u32) -> KeyRange {
-        let end = self.start.saturating_add(block_length.into());
-        let key = |shifted: u64| {
-            let offset = shifted.saturating_sub(BLOCK_LENGTH_MAX.into());
+        self.range_of_part(0..block_length)
+    }
+
+    /// Returns the key range of the extents that can use this mapping for some of the block's bytes.
+    pub fn range_of_part(&self, part: Range<u32>) -> KeyRange {
+        let key = |block_offset: u32| {
+            let offset = self.start.saturating_add(block_offset.into()).saturating_sub(BLOCK_LENGTH_MAX.into());
             ExtentKey { content: self.content, offset }
         };
-        KeyRange::of(self.content).from(&key(self.start)).until(&key(end))
+        KeyRange::of(self.content).from(&key(part.start)).until(&key(part.end))
     }
 }
 

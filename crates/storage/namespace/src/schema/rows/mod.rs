@@ -17,6 +17,7 @@ pub use lease::{
 };
 pub use quota::{AccountUsage, Charge, GidTracking, QuotaCounts, QuotaRow, RecountRow, inodes_max, xattr_length};
 
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -290,6 +291,11 @@ impl BlockExtentRow {
         Self { length, block, block_offset, block_length, digest, pg, block_born }
     }
 
+    /// Returns the bytes of the block that the extent uses.
+    pub const fn part(&self) -> Range<u32> {
+        self.block_offset..self.block_offset.saturating_add(self.length)
+    }
+
     /// Converts the row to an extent at a file offset.
     pub const fn at(&self, offset: u64) -> PublishedExtent {
         let Self { length, block, block_offset, block_length, digest, pg, block_born } = *self;
@@ -355,6 +361,29 @@ pub struct OrphanRow {
     pub from: u64,
 }
 
+/// One of several mappings of a block.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReferenceRow {
+    /// The bytes of the block beyond which no extent uses the mapping, from format level 4. `None` if any may be used.
+    pub part: Option<Range<u32>>,
+}
+
+/// A row without a part is empty, as all rows of release 0.4.0 are. A struct would begin with the list of its fields.
+impl Serialize for ReferenceRow {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match &self.part {
+            Some(part) => part.serialize(serializer),
+            None => serializer.serialize_unit(),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for ReferenceRow {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Ok(Self { part: Range::deserialize(deserializer).ok() })
+    }
+}
+
 /// The cursor of a search for remaining uses of a block mapping.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SearchRow {
@@ -368,6 +397,9 @@ pub struct SearchRow {
     /// The birth of the block, from format level 4.
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
     pub block_born: Option<Revision>,
+    /// See [`ReferenceRow::part`].
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub part: Option<Range<u32>>,
 }
 
 /// The extent tables, in search order.
@@ -581,6 +613,14 @@ mod tests {
         assert_eq!(decode::<EntryRow>(&[9, 1]), Err("unknown row version 9".to_owned()));
         assert_eq!(decode::<EntryRow>(&[&bytes[..], &[0]].concat()), Err("1 trailing bytes".to_owned()));
         assert!(decode::<EntryRow>(&bytes[..2]).is_err());
+    }
+
+    #[test]
+    fn reference_without_a_part_is_an_empty_row() {
+        assert_eq!(encode(&ReferenceRow::default()), encode(&Present));
+        for row in [ReferenceRow::default(), ReferenceRow { part: Some(0..4096) }] {
+            assert_eq!(decode(&encode(&row)), Ok(row));
+        }
     }
 
     #[test]

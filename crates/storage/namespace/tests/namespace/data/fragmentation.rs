@@ -6,7 +6,7 @@ use types::{
     SessionId, Tail,
 };
 
-use crate::fixture::{Fixture, extent, resize, rows_scanned, set_level};
+use crate::fixture::{Fixture, extent, freed, part, resize, rows_scanned, set_level};
 
 const MIB: u64 = 1 << 20;
 
@@ -52,6 +52,63 @@ fn overwrites_and_discards_earn_the_budget_that_rewrites_of_blocks_spend() {
     }
     resize(&mut fixture, lin, 50_000);
     assert_eq!(budget(&fixture), 2 * 50_000, "the size limits it");
+    fixture.check();
+}
+
+/// Writes a block of 100 pages, to every other page of the file.
+fn pack_pages(fixture: &mut Fixture, session: SessionId, lin: Lin) {
+    let page = |index: u32| part(session, 2, u64::from(index) * 8192, (index * 4096, 4096, 409_600));
+    fixture.write(lin, Content::Extents((0..100).map(page).collect())).unwrap();
+}
+
+#[test]
+fn overwriting_a_packed_page_does_not_scan_its_neighbours() {
+    let (mut fixture, session, lin) = image();
+    pack_pages(&mut fixture, session, lin);
+    let mut overwrite = |sequence, offset, length| {
+        let content = Content::Extents(vec![extent(session, sequence, offset, length)]);
+        rows_scanned(|| drop(fixture.write(lin, content).unwrap()))
+    };
+    // The second page goes in two halves, so it needs a search.
+    let costs = [overwrite(3, 409_600, 4096), overwrite(4, 491_520, 2048), overwrite(5, 493_568, 2048)];
+    assert!(costs.iter().all(|rows| *rows < 30), "{costs:?}");
+    fixture.check();
+}
+
+#[test]
+fn packed_block_outlives_its_pages_in_a_snapshot() {
+    let (mut fixture, session, lin) = image();
+    pack_pages(&mut fixture, session, lin);
+    let whole = fixture.snapshot("whole").id;
+    patch(&mut fixture, lin, 8192);
+    resize(&mut fixture, lin, 12_000);
+    // The history loses the whole page, while the head has a part of it.
+    fixture.drop_snapshot(whole, 1000);
+    patch(&mut fixture, lin, 0);
+    let trimmed = fixture.snapshot("trimmed").id;
+    fixture.check();
+    resize(&mut fixture, lin, 0);
+    assert!(freed(&fixture).is_empty());
+    fixture.check();
+    fixture.drop_snapshot(trimmed, 1000);
+    assert_eq!(freed(&fixture), [1, 2]);
+    fixture.check();
+}
+
+#[test]
+fn clone_may_extend_the_mapping_of_a_packed_page() {
+    let (mut fixture, session, lin) = image();
+    pack_pages(&mut fixture, session, lin);
+    let other = fixture.file(Lin::ROOT, "other");
+    // By way of another file, the second page lands behind the first, as it is in the block.
+    for (from, from_offset, to, to_offset) in [(lin, 8192, other, 0), (other, 0, lin, 4096)] {
+        let clone = CloneRange { from, snapshot: None, from_offset, to, to_offset, length: 4096, mtime: None };
+        fixture.change(Change::Clone(clone)).unwrap();
+    }
+    fixture.remove(Lin::ROOT, "other").unwrap();
+    resize(&mut fixture, lin, 8192);
+    fixture.write(lin, Content::Extents(vec![extent(session, 3, 0, 4096)])).unwrap();
+    assert_eq!(freed(&fixture), [1]);
     fixture.check();
 }
 

@@ -57,6 +57,19 @@ fn shared_block_lives_until_its_last_extent_is_gone() {
 }
 
 #[test]
+fn shared_extent_may_extend_the_mapping_of_its_source() {
+    let (mut fixture, session) = Fixture::with_pool();
+    let [image, _] = reserve(&mut fixture);
+    let first = part(session, 1, 0, (0, 100, 1000));
+    let content = Content::Extents(vec![first.clone(), part(session, 1, 5000, (100, 100, 1000))]);
+    create(&mut fixture, image, content, vec![share(image, &first, 500, 500)]).unwrap();
+    let overwrites = vec![extent(session, 2, 0, 100), extent(session, 3, 5000, 100)];
+    fixture.write(image, Content::Extents(overwrites)).unwrap();
+    assert!(freed(&fixture).is_empty());
+    fixture.check();
+}
+
+#[test]
 fn file_is_not_created_if_its_source_has_changed_or_its_range_is_wrong() {
     let (mut fixture, session) = Fixture::with_pool();
     let [image, clone] = reserve(&mut fixture);
