@@ -54,6 +54,15 @@ impl Client {
         piece.map(|piece| piece.bytes).ok_or(ClientError::BadExtent { lin, offset })
     }
 
+    /// Like [`Self::read_extent`], with one request for extents whose blocks share a placement group. Returns their bytes in order.
+    ///
+    /// # Errors
+    /// As [`Self::read_extent`], for any of them.
+    pub async fn read_extents(&self, lin: Lin, at: Option<SnapshotId>, extents: Vec<Extent>) -> Result<Vec<Bytes>> {
+        let pieces = self.fetch(lin, at, extents.into_iter().map(FileExtent::Block).collect()).await?;
+        Ok(pieces.into_iter().map(|piece| piece.bytes).collect())
+    }
+
     /// Finds the next data or hole at or after `offset`. Returns `None` where `lseek(2)` would fail with `ENXIO`.
     ///
     /// # Errors

@@ -3,17 +3,18 @@
 //! A sequential reader gets whole blocks, which are cached and prefetched. A random read fetches only the frames it needs.
 //!
 //! A block that packs scattered writes has only a few bytes for each part of the file, and the reader would have to keep hundreds of
-//! them. So it gets [slices](Slice) of such blocks, whose pieces are in the order of the file.
+//! them. So it gets [slices](Slice) of such blocks, whose pieces are in the order of the file. It prefetches those of one placement
+//! group together, because a request costs more than the bytes of a slice.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use client::{Client, ClientError, Parts, Piece, block_extents};
-use futures::StreamExt as _;
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
+use futures::{FutureExt as _, StreamExt as _};
 use parking_lot::Mutex;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
@@ -38,11 +39,15 @@ const READ_AHEAD_BASE: u64 = 16 << 20;
 const READ_AHEAD_MAX: u64 = 2 * Client::ANNOUNCE_STEP;
 /// The most bytes by which one read advances the read-ahead, which bounds the extents that it examines.
 const READ_AHEAD_STEP: u64 = 4 << 20;
+/// The read-ahead advances by this many bytes at once where the file has slices, so that each placement group has several.
+const SLICES_STEP: u64 = 8 << 20;
+/// The slices of one request, which are as long as an average block.
+const REQUEST_SLICES_MAX: usize = 16;
 /// The nodes do not read ahead for a sequential run of up to this many bytes, which may be a header or one random read.
 const UNANNOUNCED_BYTES: u64 = 2 << 20;
-/// The blocks in flight on any link. They cover [`READ_AHEAD_BASE`].
+/// The requests in flight on any link. They cover [`READ_AHEAD_BASE`].
 const PREFETCHES_BASE: usize = 16;
-/// The blocks in flight on a fast link. They cover [`READ_AHEAD_MAX`], and are fewer than the data connections to one node.
+/// The requests in flight on a fast link. They cover [`READ_AHEAD_MAX`], and are fewer than the data connections to one node.
 const PREFETCHES_MAX: usize = 32;
 /// A prefetch that takes longer shows that the link is full. Further ones would only share it, until all of them time out.
 const SLOW_PREFETCH: Duration = Duration::from_secs(5);
@@ -115,6 +120,32 @@ impl Slice {
     }
 }
 
+/// What one request prefetches: a whole block, or slices of one placement group. Each comes with an extent that uses it.
+type Prefetch = Vec<(Slice, Extent)>;
+
+/// Divides slices among requests, which keep the order of their first slices.
+fn prefetches(slices: Vec<(Slice, Extent)>) -> Vec<Prefetch> {
+    let mut requests: Vec<Prefetch> = Vec::new();
+    let mut last_of_group = HashMap::<_, usize>::new();
+    for (slice, extent) in slices {
+        let last = slice.start.and_then(|_| requests.get_mut(*last_of_group.get(&extent.pg)?));
+        if let Some(request) = last.filter(|request| request.len() < REQUEST_SLICES_MAX) {
+            request.push((slice, extent));
+            continue;
+        }
+        last_of_group.extend(slice.start.map(|_| (extent.pg, requests.len())));
+        requests.push(vec![(slice, extent)]);
+    }
+    requests
+}
+
+/// The prefetches in flight.
+#[derive(Default)]
+struct Prefetching {
+    slices: HashSet<Slice>,
+    requests: usize,
+}
+
 /// Decoded blocks, and slices of them.
 pub struct BlockCache {
     blocks: Cache<Slice, Bytes, Length>,
@@ -122,8 +153,8 @@ pub struct BlockCache {
     bytes: u64,
     /// Each handle in a long sequential run holds a clone, which counts it.
     streams: Arc<()>,
-    prefetching: Mutex<HashSet<Slice>>,
-    /// How many blocks may be prefetched at once. See [`Self::record_prefetch`].
+    prefetching: Mutex<Prefetching>,
+    /// How many prefetches may be in flight. See [`Self::record_prefetch`].
     prefetches_allowed: Mutex<usize>,
     /// The files whose next page of extents is being prefetched.
     listing: Mutex<HashSet<Node>>,
@@ -157,7 +188,7 @@ impl BlockCache {
     }
 
     fn has_or_expects(&self, slice: Slice) -> bool {
-        self.blocks.contains_key(&slice) || self.prefetching.lock().contains(&slice)
+        self.blocks.contains_key(&slice) || self.prefetching.lock().slices.contains(&slice)
     }
 
     /// Adapts the read-ahead to the link: each quick prefetch allows one more, and a slow one takes all of those back.
@@ -393,11 +424,24 @@ impl Vfs {
         self.blocks.blocks.get_or_insert_async(&slice, read).await
     }
 
-    /// Returns each slice of these extents that is not cached, with an extent that uses it.
+    /// Like [`Self::load_slice`], for the slices of one request. The read that needs one of them reports any error.
+    async fn prefetch(&self, node: Node, slices: &[(Slice, Extent)]) {
+        let extents = slices.iter().map(|(slice, user)| slice.extent(user)).collect();
+        let read = self.client.read_extents(node.lin, node.snapshot(), extents).map(|read| read.ok().map(Arc::new));
+        let read = read.boxed().shared();
+        let mut loads = Vec::new();
+        for (index, (slice, _)) in slices.iter().enumerate() {
+            let bytes = read.clone().map(move |all| all.and_then(|all| all.get(index).cloned()).ok_or(()));
+            loads.push(self.blocks.blocks.get_or_insert_async(slice, bytes));
+        }
+        join_all(loads).await;
+    }
+
+    /// Returns each slice of these extents that is neither cached nor being prefetched, with an extent that uses it.
     fn uncached_slices(&self, node: Node, parts: &[FileExtent]) -> Vec<(Slice, Extent)> {
         let mut seen = HashSet::new();
         let slices = block_extents(parts).flat_map(|extent| self.slices_of(node, extent));
-        slices.filter(|(slice, _)| seen.insert(*slice) && !self.blocks.blocks.contains_key(slice)).collect()
+        slices.filter(|(slice, _)| seen.insert(*slice) && !self.blocks.has_or_expects(*slice)).collect()
     }
 
     /// Prefetches blocks ahead of a sequential read of `range`, and evicts those behind it.
@@ -450,30 +494,51 @@ impl Vfs {
         (parts, known)
     }
 
-    /// Starts to load the blocks of a range, and returns the offset up to which it has.
+    /// Starts to load the blocks of a range, or of a longer one, and returns the offset up to which it has.
     fn read_ahead(&self, stat: &Stat, range: Range<u64>) -> u64 {
         let node = stat.node;
-        let (parts, known) = self.extents_ahead(stat, range);
-        let uncached = self.uncached_slices(node, &parts);
+        let start = range.start;
+        let uncached_in = |range| {
+            let (parts, known) = self.extents_ahead(stat, range);
+            (self.uncached_slices(node, &parts), known)
+        };
+        let (mut uncached, mut known) = uncached_in(range);
         let allowed = *self.blocks.prefetches_allowed.lock();
-        let mut prefetching = self.blocks.prefetching.lock();
-        for (slice, extent) in uncached {
-            if prefetching.len() >= allowed {
-                return extent.offset;
+        if uncached.iter().any(|(slice, _)| slice.start.is_some()) {
+            // The step waits until most of it can start, or each read would examine its extents again.
+            if self.blocks.prefetching.lock().requests > allowed / 2 {
+                return start;
             }
-            if prefetching.insert(slice) {
-                let vfs = self.shared();
-                let load = async move {
-                    let started = vfs.clock.now();
-                    // The read that needs the block reports any error.
-                    let _ = vfs.load_slice(node, slice, &extent).await;
-                    vfs.blocks.record_prefetch(vfs.clock.now() - started);
-                    vfs.blocks.prefetching.lock().remove(&slice);
-                };
-                self.tasks.spawn("read-ahead", OnError::Log, Requester::propagate(load));
+            (uncached, known) = uncached_in(start..start.saturating_add(SLICES_STEP));
+        }
+        let mut prefetching = self.blocks.prefetching.lock();
+        for mut slices in prefetches(uncached) {
+            if prefetching.requests >= allowed {
+                return slices.first().map_or(start, |(_, extent)| extent.offset);
+            }
+            slices.retain(|(slice, _)| prefetching.slices.insert(*slice));
+            if !slices.is_empty() {
+                prefetching.requests += 1;
+                self.spawn_prefetch(node, slices);
             }
         }
         known
+    }
+
+    /// Runs a request that [`BlockCache::prefetching`] already counts.
+    fn spawn_prefetch(&self, node: Node, slices: Prefetch) {
+        let vfs = self.shared();
+        let load = async move {
+            let started = vfs.clock.now();
+            vfs.prefetch(node, &slices).await;
+            vfs.blocks.record_prefetch(vfs.clock.now() - started);
+            let mut prefetching = vfs.blocks.prefetching.lock();
+            prefetching.requests -= 1;
+            for (slice, _) in &slices {
+                prefetching.slices.remove(slice);
+            }
+        };
+        self.tasks.spawn("read-ahead", OnError::Log, Requester::propagate(load));
     }
 
     /// Fetches the extents of a small file together with those of its neighbours, and their blocks in the background. Returns
@@ -608,6 +673,19 @@ mod tests {
         let whole: Vec<_> = (0..BLOCKS_BEHIND_MAX as u64 + 2).map(|sequence| part(sequence, 10)).collect();
         assert_eq!(reads.pass(&whole), []);
         assert_eq!(reads.pass(&[part(50, 10)]), [block(0), block(1)]);
+    }
+
+    #[test]
+    fn slices_of_one_group_share_a_request_and_whole_blocks_do_not() {
+        let slice = |sequence: u64, group: u32, start: Option<u32>| {
+            let FileExtent::Block(extent) = part(sequence, 1) else { unreachable!() };
+            (Slice { block: block(sequence), start }, Extent { pg: PgId(group), ..extent })
+        };
+        let mut slices = vec![slice(0, 1, None), slice(1, 1, Some(0)), slice(2, 2, Some(0)), slice(3, 1, None)];
+        slices.extend((4..21).map(|sequence| slice(sequence, 1, Some(0))));
+        let first_and_count = |request: &Prefetch| [request[0].0.block.sequence, request.len() as u64];
+        let requests = Vec::from_iter(prefetches(slices).iter().map(first_and_count));
+        assert_eq!(requests, [[0, 1], [1, 16], [2, 1], [3, 1], [19, 2]]);
     }
 
     #[test]

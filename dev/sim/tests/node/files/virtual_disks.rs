@@ -201,6 +201,31 @@ fn sequential_reader_fetches_only_slices_of_scattered_blocks() {
 }
 
 #[test]
+fn sequential_reader_fetches_many_slices_with_one_request() {
+    simulate(async || {
+        let disk = Disk::new(UNLEASED).await;
+        let mut expected = vec![0; 16 * MIB as usize];
+        // Four blocks of 16 slices each.
+        for flush in 0..4 {
+            let offsets = || (0..256).map(move |index| (index * 16 + flush * 2) * PAGE);
+            disk.write_and_sync(offsets(), 0).await;
+            for offset in offsets() {
+                expected[offset as usize..][..PAGE as usize].copy_from_slice(&page(offset, 0));
+            }
+        }
+        let reader = connect(&disk.daemons, UNLEASED).await;
+        let (_, file) = reader.open(disk.file.node(), OpenMode::Read).await.unwrap();
+        let read = async {
+            for (offset, expected) in (0..).step_by(MIB as usize).zip(expected.chunks(MIB as usize)) {
+                assert!(reader.read(&file, offset, MIB as u32).await.unwrap().concat() == expected, "at {offset}");
+            }
+        };
+        let cost = disk.cost(read).await;
+        assert!((1..=20).contains(&cost.fetches), "{cost:?}");
+    });
+}
+
+#[test]
 fn thin_image_looks_thin_while_it_is_written() {
     for front_end in [LEASED, UNLEASED] {
         simulate(async move || {
