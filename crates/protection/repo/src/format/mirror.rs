@@ -92,6 +92,13 @@ impl DamageLog {
         }
     }
 
+    /// Removes the entries of both copies.
+    pub(crate) fn forget(&self, name: &str) {
+        for copy in names(name) {
+            self.0.lock().remove(&copy);
+        }
+    }
+
     pub(crate) fn take(&self) -> Vec<Damage> {
         std::mem::take(&mut *self.0.lock()).into_values().collect()
     }

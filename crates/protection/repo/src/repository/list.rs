@@ -111,6 +111,10 @@ impl Shared {
             for (name, read) in batch.iter().zip(commits) {
                 authentic.extend(read.is_ok().then(|| name.clone()));
                 match read {
+                    // A sweep deletes the commits before the last prune, and may leave either copy until the next.
+                    _ if listed.head.as_ref().is_some_and(|head| Some(name.number) < head.manifest.pruned) => {
+                        self.damage.forget(&name.name);
+                    }
                     _ if head.is_some() => {}
                     Err(reason) => unreadable.push((name, reason)),
                     Ok(opened) => match Head::of_commit(self, opened).await {

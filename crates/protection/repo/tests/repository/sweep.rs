@@ -79,6 +79,21 @@ async fn backups_that_a_commit_drops_early_are_kept_for_the_soft_delete_period()
     }
 }
 
+/// A verification that began before the prune may upload again the mirror that the sweep has just deleted.
+#[tokio::test]
+async fn lone_mirror_is_damage_only_until_a_prune_has_released_its_commit() {
+    let (fixture, manifest, _) = with_backups().await;
+    let older = fixture.open().await.list().await.unwrap().head_state().unwrap().commit.name().to_string();
+    commit(&fixture, CommitKind::Catalog, 0, &manifest).await;
+    fixture.site.delete(&older).await.unwrap();
+    let damage = async || fixture.open().await.list().await.unwrap().take_damage();
+    assert_eq!(Vec::from_iter(damage().await.into_iter().map(|damage| damage.name)), [older.as_str()]);
+    commit(&fixture, CommitKind::Prune, 1, &manifest).await;
+    assert_eq!(damage().await, []);
+    sweep(fixture.open().await, Duration::ZERO, 2).await;
+    assert!(fixture.site.size(&mirror::names(&older)[1]).await.is_err());
+}
+
 #[tokio::test]
 async fn sweep_with_other_keys_deletes_nothing() {
     let (fixture, _, objects) = with_backups().await;
