@@ -82,7 +82,10 @@ impl Host {
             "rm" => vfs.remove(parent, name, Removal::NotDirectory).await,
             "rmdir" => vfs.remove(parent, name, Removal::Directory).await,
             "mv" => vfs.rename((parent, name), self.entry(argument).await?, RenameMode::Replace).await.map(drop),
-            "ln" => vfs.link(self.node(path).await?, parent, self.entry(argument).await?.1).await.map(drop),
+            "ln" => {
+                let (parent, name) = self.entry(argument).await?;
+                vfs.link(self.node(path).await?, parent, name).await.map(drop)
+            }
             "chmod" => {
                 let mode = u32::from_str_radix(argument, 8).unwrap_or(0o700);
                 let changes = AttributeChanges { mode: Some(mode), ..AttributeChanges::default() };
@@ -239,6 +242,42 @@ fn check_all<const N: usize>(cases: [Case; N]) {
         for case in cases {
             network.check(case).await;
         }
+    });
+}
+
+/// If the removal were logged, its replay could take the last name from what another client has written meanwhile.
+#[test]
+fn hard_links_into_another_directory_and_their_removals_take_one_commit_each() {
+    const FILES: u64 = 40;
+    simulate(async || {
+        let network = Network::new().await;
+        let laptop = Box::pin(network.mount_laptop()).await;
+        let commits = async |command: &str| {
+            let count = async || {
+                let mut sum = 0;
+                for method in ["Leases/ApplyLog", "Namespace/Execute"] {
+                    let metric = format!("grpc_requests_total{{method=\"/holdfast.v1.{method}\"}}");
+                    sum += network.daemons.metric(0, &metric).await.unwrap_or(0);
+                }
+                sum
+            };
+            let before = count().await;
+            for file in 0..FILES {
+                laptop.run(&command.replace('N', &file.to_string())).await;
+            }
+            laptop.run("sync").await;
+            count().await - before
+        };
+        laptop.run("mkdir daily; mkdir weekly").await;
+        assert!(commits("create daily/N 1").await <= 4, "a copy is batched");
+        for command in ["ln daily/N weekly/N", "rm weekly/N"] {
+            let commits = commits(command).await;
+            assert!((FILES..=FILES + 4).contains(&commits), "{commits} commits for `{command}`");
+        }
+
+        let before = "mkdir daily; mkdir weekly; create daily/file 1; ln daily/file weekly/file";
+        let (laptop, desktop) = ("rm weekly/file", "write daily/file 2");
+        network.check(Case { before, laptop, desktop, after: "daily(file=2) weekly()", alert: &[] }).await;
     });
 }
 
