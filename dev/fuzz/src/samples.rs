@@ -273,6 +273,7 @@ fn removals(operations: &mut Vec<Operation>) {
     operations.push(Operation::Register(Registration::AddNode(new_node(4))));
     operations.push(Operation::Register(Registration::RemoveVolume { node, volume: VOLUME }));
     operations.push(Operation::Register(Registration::AddVolume { node, volume: VOLUME }));
+    operations.push(Operation::Register(Registration::ReplaceNodeKey { node, key_fingerprint: "new".to_owned() }));
     operations.push(Operation::Register(Registration::RemoveNode { node }));
 }
 
@@ -513,6 +514,7 @@ mod tests {
         Operation::Register(Registration::RemoveNode { .. }),
         Operation::Register(Registration::AddVolume { .. }),
         Operation::Register(Registration::RemoveVolume { .. }),
+        Operation::Register(Registration::ReplaceNodeKey { .. }),
         Operation::Register(Registration::FormPool { .. }),
         Operation::Pool(_),
         Operation::Register(Registration::AddSite(_)),

@@ -84,6 +84,8 @@ enum Scenario {
     Access,
     /// Promote, test, demote and recover clusters that share their sites, with a fault in the middle of each command
     Roles,
+    /// Lose, damage and revert the data directories of one to five nodes, and import or repair from the copies on the volumes
+    Metadata,
     /// Write large files over limited links while forwarders die or stall, a client lies, and the export becomes read-only
     Streams,
     /// Leave a cluster with a mount, backups, Object Lock and tiering alone for years, and measure what grows
@@ -107,6 +109,7 @@ impl Scenario {
             Self::Backups => sim::backups(world, bug),
             Self::Access => sim::access(world),
             Self::Roles => sim::roles(world, bug),
+            Self::Metadata => sim::metadata(world, bug),
             Self::Streams => sim::streams(world),
             Self::Years => sim::years(world, life),
             Self::Store => scenarios::store(world),
@@ -156,10 +159,11 @@ fn main() -> ExitCode {
                 | Scenario::Images
                 | Scenario::Backups
                 | Scenario::Locks
+                | Scenario::Metadata
                 | Scenario::Roles
         )
     {
-        eprintln!("error: --plant needs the scenario random, brief, images, backups, locks or roles");
+        eprintln!("error: --plant needs the scenario random, brief, images, backups, locks, metadata or roles");
         return ExitCode::from(EXIT_USAGE);
     }
     let seed = arguments.seed.unwrap_or_else(|| runtime::Seed::from_os().below(1_000_000_000_000));

@@ -7,7 +7,7 @@ use std::process::Command;
 use testkit::cluster::{Cluster, Programs, eventually};
 
 use super::runbooks::{put, set_options, shell};
-use crate::support::runbooks::{assert_stored, blocks, start, stop};
+use crate::support::runbooks::{assert_stored, blocks, start, stop, until_copies};
 use crate::support::{PROMPT_ALERTS, Webhook, files_under};
 
 /// Flips a bit at `offset` in each of the first node's files below `dir` that `is_selected` accepts by its content.
@@ -47,6 +47,7 @@ fn lone_node_with_damaged_metadata_is_repaired_or_recovered() {
     cli.add_site("file://DIR/bucket");
     put(&cli, "file");
     cli.all_ok(&["policy create daily --site cloud /", "backup run daily"]);
+    until_copies(&cli, 1);
     repair_exits(75, "another process");
     stop(&mut cluster, &[1]);
     repair_exits(64, "not damaged");
@@ -64,35 +65,22 @@ fn lone_node_with_damaged_metadata_is_repaired_or_recovered() {
     let has = |bytes: &[u8], text: &str| bytes.windows(text.len()).any(|window| window == text.as_bytes());
     flip_bits(&cluster, "n1/data/raft/state", 10, |bytes| has(bytes, "dentry") && !has(bytes, "dentry_history"));
     start(&mut cluster, &[1]);
-    webhook.wait_for("firing", "metadata_damaged n1");
-    // The node restarts once if a compaction meets the damage, which may be before or after the alert.
-    eventually("the status names the repair", || cli.run("status").text().contains("--repair"));
-    stop(&mut cluster, &[1]);
-    repair_exits(0, "Nothing was lost");
-    start(&mut cluster, &[1]);
+    eventually("the repair", || cluster.node(1).log().contains("from its copy on a volume"));
     cluster.wait_until_ready().unwrap();
     shell(&cli, &check);
     assert_stored(&cli, "file");
 
-    // Nothing else has a file's extents. An inline file has none.
-    fs::write(cli.dir().join("inline"), "intact").unwrap();
-    cli.ok("fs put inline /inline");
+    // Nothing but the copy has a file's extents.
     stop(&mut cluster, &[1]);
+    fs::remove_dir_all(cluster.path("n1/volume/metadata")).unwrap();
     flip_bits(&cluster, "n1/data/raft/state", 10, |bytes| has(bytes, "extent") && !has(bytes, "extent_history"));
-    repair_exits(0, "snapshots:\n  /file\n");
     start(&mut cluster, &[1]);
-    cluster.wait_until_ready().unwrap();
-    shell(&cli, &check);
-    assert_stored(&cli, "inline");
-    cli.fails("fs cat /file", "file");
-    assert_eq!(cli.json("cluster holds")["id"], "metadata_repaired");
-    eventually("the repository to be adopted", || cli.ok("audit").contains("site.adopt"));
-    // The recovery below must find the new content.
-    put(&cli, "file");
-    cli.ok("backup run daily");
+    webhook.wait_for("firing", "metadata_damaged n1");
+    // The node restarts once if a compaction meets the damage, which may be before or after the alert.
+    eventually("the status names the recovery", || cli.run("status").text().contains(option(recover[0])));
 
     stop(&mut cluster, &[1]);
-    flip_bits(&cluster, "n1/data/raft/state", 10, |bytes| !bytes.is_empty());
+    flip_bits(&cluster, "n1/data/raft/state", 11, |bytes| !bytes.is_empty());
     assert_eq!(cluster.node(1).start_another().unwrap().code(), Some(70));
     assert!(cluster.node(1).log_tail().contains("with --repair"));
     repair_exits(70, option(recover[0]));

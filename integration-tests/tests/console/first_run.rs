@@ -5,6 +5,7 @@ use std::fs;
 use testkit::cluster::{Cluster, eventually};
 
 use super::protections::{Reply, Session, curl};
+use crate::support::runbooks::{stop, until_copies};
 
 const PASSWORD: &str = "first-long-password";
 
@@ -91,6 +92,57 @@ fn setup_links_lead_to_a_protected_cluster_and_its_recovery() {
     admin.expect("/exports", &["Büro"]);
 }
 
+#[test]
+fn lone_server_outlasts_its_system_disk_and_then_its_data_disk() {
+    let mut cluster = Cluster::start(1).unwrap();
+    let cli = cluster.cli(1);
+    let link = Link::create(&cluster, 1);
+    assert!(!link.open().text.contains("Import the disks"));
+    let admin = link.create_cluster("new", "/guide/disks");
+    let store = |name: &str, seed| {
+        fs::write(cli.dir().join(name), testkit::noise(seed, 100_000)).unwrap();
+        cli.ok(&format!("fs put DIR/{name} /{name}"));
+    };
+    let is_stored = |name: &str| cli.bytes(&format!("fs cat /{name}")) == fs::read(cli.dir().join(name)).unwrap();
+    store("saved", 1);
+    follow_guide(&cluster, &admin);
+    cli.ok("policy update daily --clear continuous");
+    store("unsaved", 2);
+    until_copies(&cli, 1);
+    eventually("the sealed keystore", || cluster.path("n1/volume/metadata/keystore.sealed").exists());
+    // A clean stop brings the copy up to date, so the test need not wait out its lag.
+    stop(&mut cluster, &[1]);
+    fs::remove_dir_all(cluster.path("n1/data")).unwrap();
+    cluster.node(1).start().unwrap();
+
+    let link = Link::create(&cluster, 1);
+    let disk = format!("disk.{}=on", cluster.path("n1/volume").display());
+    assert_status(&link.open(), 200, "Import the disks");
+    let import = |token: &str, kit: &str| {
+        let form = ["-F", &format!("token={token}"), "-F", &disk, "-F", kit, "-F", "user=admin"];
+        curl(&format!("{}/setup/import", link.origin), &form)
+    };
+    let kit = format!("kit=@{}", cluster.path("kit").display());
+    assert_eq!(import("guessed", &kit).status, 401);
+    assert_status(&import(&link.token, "kit="), 400, "12 to 256 characters");
+    assert_status(&import(&link.token, &kit), 200, "The server is back");
+    let signed_in = curl(&format!("{}/login", link.origin), &["-d", &format!("user=admin&password={PASSWORD}")]);
+    let admin = Session::of_reply(&link.origin, &signed_in);
+    admin.expect("/exports", &["Büro"]);
+    assert!(is_stored("saved") && is_stored("unsaved"));
+
+    // Only a user of the node itself may name a directory that is no mount point.
+    let admin = Session::open(cli.ok("console").trim());
+    let volume = cli.json("disk list")["volume"].as_str().unwrap().to_owned();
+    fs::remove_dir_all(cluster.path("n1/volume")).unwrap();
+    fs::create_dir(cluster.path("new")).unwrap();
+    admin.expect("/nodes/1", &["Data that only the failed disk has"]);
+    let form = format!("section=replace_disk&volume={volume}&dir={}&{kit}", cluster.path("new").display());
+    let job = admin.upload("/nodes/1/replacement", &form).between("location: ", '\r');
+    admin.expect(&job, &["They lack data of 1 file", "/unsaved"]);
+    assert!(is_stored("saved"));
+}
+
 fn check_only_the_newest_link_opens_the_form(cluster: &mut Cluster) -> Link {
     let [replaced, link] = [(); 2].map(|()| Link::create(cluster, 1));
     assert_status(&replaced.open(), 401, "sudo holdfast console");
@@ -145,7 +197,9 @@ fn follow_guide(cluster: &Cluster, admin: &Session) {
     fs::write(cluster.path("kit"), download(&offered)).unwrap();
     let start = |kit: &str| admin.request("/guide/backup/start", &["-F", &admin.csrf, "-F", kit]);
     assert_status(&start("kit=not a kit"), 400, "download it again");
-    assert_status(&start(&format!("kit=@{}", cluster.path("kit").display())), 303, "/guide/email");
+    let form = format!("continuous=on&kit=@{}", cluster.path("kit").display());
+    assert_status(&admin.upload("/guide/backup/start", &form), 303, "/guide/email");
+    admin.expect("/", &[">continuous<", "only RAID or more nodes"]);
     admin.expect("/guide/done", &["Last backup: <time"]);
     for shown in [cli.ok("policy show daily"), cli.ok("snapshot schedule show hourly")] {
         assert!(shown.contains("Europe/Berlin"), "{shown}");

@@ -66,10 +66,15 @@ fn check_disks(cluster: &Cluster) {
         cli.rows("audit").iter().map(ToString::to_string).any(|row| row.contains("disk.add") && row.contains("ada"))
     );
 
-    post(format!("section=replace_disk&volume={}&dir={}", added["volume"].as_str().unwrap(), second.dir()), 303);
+    let replace = |old: &serde_json::Value, new: &str| {
+        let form = format!("section=replace_disk&volume={}&dir={new}", old["volume"].as_str().unwrap());
+        let reply = admin.upload(&format!("{page}/replacement"), &form);
+        assert_eq!(reply.status, 303, "{}", reply.text);
+    };
+    replace(&added, &second.dir());
     admin.expect("/jobs", &["disk-replace", "succeeded"]);
     assert!(disk(first.dir()).is_none() && disk(second.dir()).is_some());
-    post(format!("section=replace_disk&volume={}&dir=", disk(second.dir()).unwrap()["volume"].as_str().unwrap()), 303);
+    replace(&disk(second.dir()).unwrap(), "");
     testkit::cluster::eventually("the removal", || disk(second.dir()).is_none());
 }
 

@@ -65,6 +65,12 @@ impl Session {
         curl(&format!("{}{path}", self.origin), &[&["-b", self.cookie.as_str()][..], options].concat())
     }
 
+    /// Submits the `name=value&...` of a form that can upload files. A value that starts with `@` names a file.
+    pub fn upload(&self, path: &str, form: &str) -> Reply {
+        let fields = std::iter::once(self.csrf.as_str()).chain(form.split('&'));
+        self.request(path, &Vec::from_iter(fields.flat_map(|field| ["-F", field])))
+    }
+
     /// Waits until a page contains all of `texts`.
     #[track_caller]
     pub fn expect(&self, path: &str, texts: &[&str]) {

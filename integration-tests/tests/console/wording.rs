@@ -180,11 +180,12 @@ fn lone_node_gives_up_a_dead_disk_only_after_a_typed_confirmation() {
 
     fs::create_dir(cluster.path("new")).unwrap();
     let form = format!("section=replace_disk&volume={volume}&dir={}", cluster.path("new").display());
-    let refusal = error_at(&post(&admin, &page, &form), "accept_loss");
+    let replace = |form: &str| admin.upload("/nodes/1/replacement", form);
+    let refusal = error_at(&replace(&form), "accept_loss");
     assert!(refusal.contains("n1/volume") && !refusal.contains("placement group"), "{refusal}");
-    error_at(&post(&admin, &page, &format!("{form}&accept_loss=on")), "confirm");
+    error_at(&replace(&format!("{form}&accept_loss=on")), "confirm");
     assert_eq!(cli.rows("disk list").len(), 1);
-    assert_eq!(post(&admin, &page, &format!("{form}&accept_loss=on&confirm=confirm")).status, 303);
+    assert_eq!(replace(&format!("{form}&accept_loss=on&confirm=confirm")).status, 303);
     eventually("the replacement", || cli.rows("disk list").iter().all(|disk| disk["volume"] != volume.as_str()));
 }
 

@@ -224,7 +224,7 @@ named_enum! {
         CheckMetadata = "cluster.fsck",
         /// A node was diagnosed.
         DiagnoseNode = "node.diagnose",
-        /// A lost block was restored.
+        /// A lost block was restored, or a job was started that restores them.
         RestoreBlock = "block.restore",
         /// A deleted backup was brought back.
         UndeleteBackup = "backup.undelete",

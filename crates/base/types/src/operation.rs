@@ -240,6 +240,12 @@ pub enum Registration {
     AddVolume { node: NodeId, volume: VolumeId },
     /// Unregisters a volume that has no replicas. Returns [`Outcome::Done`].
     RemoveVolume { node: NodeId, volume: VolumeId },
+    /// Gives a node whose metadata has been imported its new key. Returns [`Outcome::Done`].
+    ReplaceNodeKey {
+        node: NodeId,
+        /// See [`NewNode::key_fingerprint`].
+        key_fingerprint: String,
+    },
 }
 
 /// A node to register.

@@ -106,7 +106,7 @@ macro_rules! job_details {
     )+};
 }
 
-job_details!(BackupJob, DefragmentReport, RestoreJob, RollbackJob);
+job_details!(BackupJob, DefragmentReport, HealReport, RestoreJob, RollbackJob);
 job_details!(MoveReport, PruneReport, RebuildReport, ScrubReport, SiteMoveReport, VerifyReport);
 
 impl v1::Job {
@@ -120,7 +120,7 @@ impl v1::Job {
     pub fn typed_subject(&self) -> Span {
         match self.kind.as_str() {
             JobName::BACKUP => Span::policy(&self.subject),
-            "prune" | "verify" | "rebuild" | "move" => Span::site(&self.subject),
+            "prune" | "verify" | "heal" | "rebuild" | "move" => Span::site(&self.subject),
             "scrub" => Span::pool(&self.subject),
             "disk-replace" => Span::disk(&self.subject),
             _ => Span::path(&self.subject),

@@ -89,9 +89,24 @@ impl v1::ClusterStatus {
     }
 }
 
+impl v1::ClusterStatus {
+    /// Returns whether a node reports that its volume with this UUID has failed.
+    pub fn has_failed(&self, node: u64, volume: &str) -> bool {
+        self.member(node).is_some_and(|node| node.failed_volumes.iter().any(|failed| failed.volume == volume))
+    }
+
+    /// Says in sentences what the cluster survives. There are none if that is unknown.
+    pub fn survival_sentences(&self) -> Vec<String> {
+        const ALONE: &str =
+            "If a data disk fails, only RAID or more nodes protect what was written since the last backup.";
+        let Some(survival) = &self.survival else { return Vec::new() };
+        survival.sentences().into_iter().chain((self.nodes.len() == 1).then(|| ALONE.to_owned())).collect()
+    }
+}
+
 impl v1::Survival {
-    /// Says in sentences which losses the data survives, and whether single parity has its backup.
-    pub fn sentences(&self) -> Vec<String> {
+    /// Says in sentences which losses the data survives, where the metadata has copies, and whether single parity has its backup.
+    fn sentences(&self) -> Vec<String> {
         let backup = match self.single_parity_backup() {
             Backup::Unspecified => None,
             Backup::Unchecked => Some("The backup of the files with a single parity shard has not been checked yet."),
@@ -99,7 +114,13 @@ impl v1::Survival {
             Backup::Missing => Some("Some data with a single parity shard has no verified backup."),
             Backup::Waived => Some("Some data with a single parity shard may have no backup: its pool requires none."),
         };
-        std::iter::once(self.losses()).chain(backup.map(str::to_owned)).collect()
+        [self.losses(), self.copies()].into_iter().chain(backup.map(str::to_owned)).collect()
+    }
+
+    fn copies(&self) -> String {
+        let Some(lag) = self.metadata_copy_lag else { return "No disk has a current copy of the metadata.".to_owned() };
+        let disks = types::plural(self.metadata_copies.into(), "disk");
+        format!("The metadata has a copy on {disks}, at most {} s behind.", lag.seconds + i64::from(lag.nanos > 0))
     }
 
     /// Returns `unchecked`, `verified`, `missing` or `waived`; `None` if no block has a single parity shard.

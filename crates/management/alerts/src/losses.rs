@@ -37,6 +37,7 @@ pub fn explain(status: &mut v1::ClusterStatus, view: &View) -> Result<(), Cluste
     // Lost files are also unreadable. Two counts of files side by side would look like a contradiction.
     let files_max = found.iter().map(|loss| loss.sample.files.len()).max().unwrap_or_default();
     let lost_blocks = found.iter().find(|loss| loss.code == Code::BlocksLost).map(|loss| loss.blocks);
+    let has_backup = !found.is_empty() && view.sites()?.iter().any(|site| site.state.head.is_some());
     for loss in &found {
         let is_all_lost = loss.code == Code::DataUnreadable && lost_blocks >= Some(loss.blocks);
         for alert in &mut status.alerts {
@@ -44,7 +45,9 @@ pub fn explain(status: &mut v1::ClusterStatus, view: &View) -> Result<(), Cluste
                 *alert = loss.complete(alert.clone(), view, files_max)?;
                 alert.causes.extend(is_all_lost.then(|| Code::BlocksLost.key("")));
             } else if loss.outages.contains(&alert.key()) {
-                let remedies = alert.typed_remedies().into_iter().map(accepting_loss);
+                let with_refill =
+                    |remedy| refilling(&remedy).filter(|_| has_backup).into_iter().chain([accepting_loss(remedy)]);
+                let remedies = alert.typed_remedies().into_iter().flat_map(with_refill);
                 *alert = std::mem::take(alert).with_remedies(remedies);
             }
         }
@@ -86,6 +89,12 @@ impl Loss {
         let remedies = std::iter::once(Remedy::list_damaged_files()).chain(site.map(Remedy::heal_from_site));
         Ok(alert.preferring(remedies))
     }
+}
+
+/// Returns the form of a disk's replacement that brings its data back from a backup.
+fn refilling(remedy: &Remedy) -> Option<Remedy> {
+    let action = Action::RefillDisk.definition().name.to_owned();
+    (remedy.known_action() == Some(Action::ReplaceDisk)).then(|| Remedy { action, ..remedy.clone() })
 }
 
 /// Returns the form of a removal that is not refused although the node or disk has the only replica of some data.

@@ -13,7 +13,7 @@ use crate::{Page, PageError, Result, problem};
 /// The field that tells apart the forms of a page, which all post to its path.
 pub const SECTION: &str = "section";
 /// The control in which a user confirms an action that cannot be undone, and the word to type there.
-const CONFIRMATION: &str = "confirm";
+pub const CONFIRMATION: &str = "confirm";
 
 /// The values of a form by name, and why it was rejected. They may be secret, so there is no `Debug`.
 #[derive(Default, Deserialize)]
@@ -263,11 +263,20 @@ impl Fields {
 
     /// The whole form in a card, or only its error if the user may not submit it.
     pub fn card(&self, page: &Page, frame: &Frame<'_>, controls: Markup) -> Markup {
+        self.encoded_card(page, frame, controls, None)
+    }
+
+    /// Like [`Self::card`], for a form that uploads a file.
+    pub fn upload_card(&self, page: &Page, frame: &Frame<'_>, controls: Markup) -> Markup {
+        self.encoded_card(page, frame, controls, Some("multipart/form-data"))
+    }
+
+    fn encoded_card(&self, page: &Page, frame: &Frame<'_>, controls: Markup, encoding: Option<&str>) -> Markup {
         if !page.may(frame.method) {
             return self.error(page);
         }
         let form = html! {
-            form method="post" action=(frame.action) data-confirm=[frame.confirm] {
+            form method="post" enctype=[encoding] action=(frame.action) data-confirm=[frame.confirm] {
                 (page.csrf())
                 (self.error(page))
                 (controls)

@@ -15,6 +15,7 @@ mod config;
 mod error;
 mod form;
 mod guard;
+mod import;
 mod layout;
 mod links;
 mod login;
@@ -30,6 +31,7 @@ mod ui;
 
 pub use config::Config;
 use error::{PageError, PageResult, Result};
+pub use import::{DiskImporter, ImportOutcome, ImportRequest};
 pub use login::{PasswordSignIn, SignInStep};
 use page::Page;
 pub use prompts::{CodePrompt, PasswordPrompt};

@@ -125,6 +125,7 @@ pub fn routes() -> Router<App> {
     prompts::routes()
         .route(PATH, get(with_link).post(with_password))
         .route(setup::PATH, get(|| std::future::ready(Redirect::to("/"))).post(setup::submit))
+        .route(crate::import::PATH, get(|| std::future::ready(Redirect::to("/"))).post(crate::import::submit))
         .layer(DefaultBodyLimit::max(FORM_LENGTH_MAX))
 }
 
@@ -140,7 +141,7 @@ async fn with_link(visitor: Visitor, method: Method, RawQuery(query): RawQuery) 
     let token = String::from_utf8_lossy(&token);
     match visitor.app.links.redeem(&token) {
         Some(Grant::SignIn(delegation)) => visitor.start_session(delegation, "console", "/"),
-        Some(Grant::SetUp { .. }) => setup::show(&token),
+        Some(Grant::SetUp { .. }) => setup::render(&visitor.app, &setup::initial(&token), None).await,
         None => visitor.refuse_link(),
     }
 }

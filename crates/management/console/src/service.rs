@@ -44,6 +44,8 @@ pub struct Environment {
     pub auditor: Arc<dyn types::Auditor>,
     /// Checks the passwords of users.
     pub passwords: Arc<dyn login::PasswordSignIn>,
+    /// Imports the disks of a former installation.
+    pub importer: Arc<dyn crate::DiskImporter>,
     /// Returns whether billing is enabled. It is called for every page, so it must not wait for a quorum.
     pub has_billing: Arc<dyn Fn() -> bool + Send + Sync>,
     /// The time source.

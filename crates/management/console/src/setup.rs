@@ -27,19 +27,29 @@ pub const PATH: &str = "/setup";
 const TITLE: &str = "Set up this server";
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Returns the empty form for the holder of a setup link.
-pub fn show(token: &str) -> Response {
-    render(&Fields::of(&[("token", token), ("user", "admin"), ("purpose", "new")]))
+/// Returns the values of the empty form for the holder of a setup link.
+pub fn initial(token: &str) -> Fields {
+    Fields::of(&[("token", token), ("user", "admin"), ("purpose", "new")])
 }
 
 pub async fn submit(visitor: Visitor, Form(fields): Form<Fields>) -> Response {
+    uninterrupted(visitor, |visitor| async move { Box::pin(respond(&visitor, fields)).await }).await
+}
+
+/// Handles a form of the setup page to its end. A browser abandons its request when the button is pressed again, and that must
+/// not leave a cluster without a password.
+pub async fn uninterrupted<F>(visitor: Visitor, respond: impl FnOnce(Visitor) -> F) -> Response
+where
+    F: Future<Output = Response> + Send + 'static,
+{
     if !guard::is_confidential(&visitor.app, &visitor.headers) || guard::is_cross_origin(&visitor.headers) {
         return (StatusCode::FORBIDDEN, "Open the setup link over HTTPS, or at a loopback address.").into_response();
     }
-    // A browser abandons its request when the button is pressed again. That must not leave a cluster without a password.
     let (reply, response) = oneshot::channel();
-    visitor.app.environment.tasks.clone().spawn("setup", OnError::Log, async move {
-        let _ = reply.send(Box::pin(respond(&visitor, fields)).await);
+    let tasks = visitor.app.environment.tasks.clone();
+    let responding = respond(visitor);
+    tasks.spawn("setup", OnError::Log, async move {
+        let _ = reply.send(responding.await);
     });
     response.await.unwrap_or_else(|_| StatusCode::SERVICE_UNAVAILABLE.into_response())
 }
@@ -50,7 +60,7 @@ async fn respond(visitor: &Visitor, fields: Fields) -> Response {
     if let Some(Grant::SetUp { uid }) = app.links.redeem(fields.text("token")) {
         visitor.audit(Principal::User(uid), "setup link", None);
         if let Err(error) = Box::pin(set_up(app, uid, &fields)).await {
-            return render(&fields.rejected(error));
+            return render(app, &fields.rejected(error), None).await;
         }
         if fields.text("purpose") == "join" {
             let notice = "This server has joined the cluster. In a few seconds, its admins can sign in here. Add its disks under Nodes.";
@@ -95,11 +105,14 @@ async fn create_cluster(app: &App, client: &Client, name: &str, password: &str) 
     Ok(())
 }
 
-fn render(fields: &Fields) -> Response {
+/// Returns the setup page. `import` is what was submitted in its other form, if anything.
+pub async fn render(app: &App, fields: &Fields, import: Option<&Fields>) -> Response {
+    let import_form = crate::import::form(app, fields.text("token"), import).await;
     let password_hint = "At least 12 characters. Whoever has it can read and delete all files.";
     let token_hint = "In the console of another server, open Nodes and press Add a node.";
     let body = html! {
         h2 { (TITLE) }
+        @if let Some(form) = import_form { (form) h2 { "Or leave those disks alone" } }
         form.setup method="post" action=(PATH) {
             (fields.hidden("token"))
             (fields.error(None))
@@ -114,7 +127,7 @@ fn render(fields: &Fields) -> Response {
             p { button.primary { "Continue" } }
         }
     };
-    fields.respond(layout::standalone(TITLE, &body))
+    import.unwrap_or(fields).respond(layout::standalone(TITLE, &body))
 }
 
 fn purpose(fields: &Fields, value: &str, label: &str) -> Markup {

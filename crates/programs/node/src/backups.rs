@@ -39,6 +39,7 @@ pub struct BackupHost {
 pub struct BackupServices {
     pub maintainer: backup::Maintainer,
     pub rebuilder: Rebuilder,
+    pub heal_kits: control::job::Secrets<crate::heal::Heal>,
     pub incidents: backup::Incidents,
     /// The names of all kinds of job that this node runs.
     pub job_kinds: BTreeSet<&'static str>,

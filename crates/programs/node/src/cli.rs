@@ -34,8 +34,8 @@ const EXIT_CONFIG: u8 = 78;
 
 const EXIT_CODES: &str = "\
 Exit codes:
-   0  clean shutdown after SIGTERM or SIGINT, valid configuration, or successful --repair
-  64  invalid command line, wrong user, copied, diverged or too old node, or --bootstrap, --join, --force-new-cluster or --repair was refused
+   0  clean shutdown after SIGTERM or SIGINT, valid configuration, or successful --repair or --dry-run
+  64  invalid command line, wrong user, copied, diverged or too old node, or --bootstrap, --join, --import, --force-new-cluster or --repair was refused
   70  fatal error; see the end of the log
   75  the data directory, a port or the socket is in use by another process
   78  invalid configuration; the message names the key";
@@ -45,7 +45,8 @@ pub fn exit_code(error: &NodeError) -> u8 {
     match error {
         // The service manager must not retry this until the other nodes happen to be unreachable.
         NodeError::CannotForce { .. } | NodeError::CannotBootstrap { .. } | NodeError::CannotJoin { .. } => EXIT_USAGE,
-        NodeError::CannotRepair { .. } | NodeError::RepairPending { .. } | NodeError::WrongUser { .. } => EXIT_USAGE,
+        NodeError::CannotRepair { .. } | NodeError::WrongUser { .. } => EXIT_USAGE,
+        NodeError::CannotImport { .. } => EXIT_USAGE,
         // A copy that kept trying would take the place of the original at that one's next restart.
         NodeError::Evicted(cluster::net::Eviction::Duplicate { .. }) | NodeError::OlderCopy { .. } => EXIT_USAGE,
         NodeError::Evicted(cluster::net::Eviction::Diverged) => EXIT_USAGE,
@@ -76,15 +77,28 @@ pub struct Arguments {
     /// takes effect once, and is then ignored until the node has started without it. See docs/runbooks.md.
     #[arg(long)]
     pub force_new_cluster: bool,
-    /// Save what is intact in the damaged metadata of the only voter, print what is lost, and exit
+    /// Continue the only voter from what is intact in its metadata and its copies, print what is lost, and exit
     ///
     /// The node must be stopped. Refused if nothing is damaged, or if there are other voters, from which a node repairs
     /// itself. The damaged files are kept. See docs/runbooks.md.
-    #[arg(long, conflicts_with = "force_new_cluster")]
+    #[arg(long, group = "lossy", conflicts_with = "force_new_cluster")]
     pub repair: bool,
-    /// Let --repair give up changes that a node without a vote may still have
-    #[arg(long, requires = "repair")]
+    /// Let --repair or --import give up what other nodes, a missing disk or a backup may still have
+    #[arg(long, requires = "lossy")]
     pub accept_loss: bool,
+    /// Continue as the node that had this data disk, after its system disk was lost (repeatable)
+    ///
+    /// Name all its disks. Files, snapshots, accounts, shares and policies return from the copy of the metadata on them, except for
+    /// the last seconds. A member ignores the option. See docs/runbooks.md.
+    #[arg(long, value_name = "DIR", group = "lossy")]
+    #[arg(conflicts_with_all = ["bootstrap", "join", "join_file", "force_new_cluster", "reuse_volumes"])]
+    pub import: Vec<PathBuf>,
+    /// Let --import bring back the passwords, certificates and site credentials with this recovery kit
+    #[arg(long, value_name = "FILE", requires = "import")]
+    pub kit: Option<PathBuf>,
+    /// Print what --import would bring back and what it would lose, and exit
+    #[arg(long, requires = "import")]
+    pub dry_run: bool,
     /// Keep the blocks of a lost cluster on the volumes for `holdfast cluster recover`, when creating or joining a new one
     ///
     /// The recovery then reuses them instead of downloading them, and `holdfast cluster holds` shows the rest. A member
@@ -93,6 +107,23 @@ pub struct Arguments {
     pub reuse_volumes: bool,
     #[command(subcommand)]
     pub command: Option<Command>,
+}
+
+/// The options of `--import`.
+#[derive(Clone, Debug)]
+pub struct Import {
+    pub dirs: Vec<PathBuf>,
+    pub kit: Option<PathBuf>,
+    pub dry_run: bool,
+    pub accepts_loss: bool,
+}
+
+impl Arguments {
+    /// Returns the options of `--import`, if that was given.
+    pub fn import(&self) -> Option<Import> {
+        let (dirs, kit) = (self.import.clone(), self.kit.clone());
+        (!dirs.is_empty()).then_some(Import { dirs, kit, dry_run: self.dry_run, accepts_loss: self.accept_loss })
+    }
 }
 
 /// What an empty node does when it starts.

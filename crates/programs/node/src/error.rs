@@ -63,13 +63,13 @@ pub enum NodeError {
     #[error(
         "--bootstrap was refused, because it could found a second cluster: {evidence}. If a disk is not mounted, mount \
          it. If this node has lost its data, run `holdfast cluster token` on another node, and start this one with \
-         --join TOKEN instead. To found a new cluster deliberately, {remedy}"
+         --join TOKEN instead, or with --import DISK if no other node is left. To found a new cluster deliberately, {remedy}"
     )]
     CannotBootstrap { evidence: String, remedy: String },
     #[error("--repair was refused and nothing has changed: {reason}; see docs/runbooks.md")]
     CannotRepair { reason: String },
-    #[error("this node cannot start after --repair: {reason}; see docs/runbooks.md")]
-    RepairPending { reason: String },
+    #[error("--import was refused and nothing has changed: {reason}; see docs/runbooks.md")]
+    CannotImport { reason: String },
     /// Ends this run of the program, which then executes itself again.
     #[error("the metadata is damaged: start the node again to repair it")]
     RestartForRepair,
@@ -103,7 +103,11 @@ pub enum NodeError {
         path.display()
     )]
     MissingIdentity { path: PathBuf },
-    #[error("the keystore of node {node} lacks {what}: restore it from a copy, or join the machine as a new node")]
+    #[error(
+        "the keystore of node {node} lacks {what}: \
+         restore it from a copy. Otherwise move the data directory aside, and join the machine as a new node, or start it with \
+         --import DISK if it was the only one"
+    )]
     MissingSecret { node: NodeId, what: &'static str },
     #[error("the first node was registered as node {found} instead of node {expected}")]
     FirstNodeId { found: NodeId, expected: NodeId },
@@ -160,7 +164,7 @@ impl From<NodeError> for Failure {
             NodeError::Lock(LockError::Held { .. })
             | NodeError::CannotBootstrap { .. }
             | NodeError::CannotRepair { .. }
-            | NodeError::RepairPending { .. }
+            | NodeError::CannotImport { .. }
             | NodeError::CannotJoin { .. }
             | NodeError::Conversion(_)
             | NodeError::WrongUser { .. }

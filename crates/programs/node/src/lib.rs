@@ -31,6 +31,7 @@ mod confinement;
 mod daemon;
 mod embedded;
 mod error;
+mod heal;
 mod imports;
 mod lifecycle;
 mod lost_files;

@@ -1,16 +1,19 @@
 //! Lists the files with lost blocks, and the backups that have those blocks (docs/protocols/storage-data.md#lost-blocks).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::ClusterError;
-use cluster::repair::{losses, unreadable};
+use cluster::repair::{Evidence, Restorable, losses, unreadable};
 use cluster::status::{Scope, cluster_status};
+use control::Task;
 use futures::future::join_all;
 use namespace::{LostFile, LostPage, View};
+use runtime::Clock;
 use tokio::sync::mpsc;
 use tonic::Status;
-use types::{Digest, Lin, Name, Site, SiteId};
+use types::{Condition, Digest, Lin, Name, RecordUpdate, Site, SiteId};
 use wire::v1;
 use wire::v1::ListLostFilesResponse;
 
@@ -21,6 +24,11 @@ use crate::daemon::Member;
 const SNAPSHOTS_MAX: usize = 16;
 /// A site that takes longer to look up the blocks of a page counts as unchecked.
 const SITE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How often the leader checks whether the sites must be searched for blocks that were given up.
+const SEARCH_POLL: Duration = Duration::from_secs(5);
+/// The delay after a search that a site has not answered.
+const SEARCH_RETRY_DELAY: Duration = Duration::from_mins(1);
 
 /// A page of lost files, as far as the replicated state describes them.
 struct Page {
@@ -72,6 +80,56 @@ async fn look_up(member: &Member, site: Site, wanted: &BTreeSet<Digest>) -> Site
     let lookup = Box::pin(backups.maintainer.blocks_at(site.id, wanted));
     let digests = member.platform.clock.timeout(SITE_TIMEOUT, lookup).await.ok().and_then(Result::ok);
     SiteContents { site, digests }
+}
+
+/// The leader's task that keeps [`Restorable`] up to date.
+pub struct SiteSearcher(pub Arc<Member>);
+
+impl Task for SiteSearcher {
+    type Error = ClusterError;
+
+    async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
+        let state = &self.0.state;
+        let is_due = state.consensus.is_leader() && state.read_local(|view| Restorable::is_outdated(&view)).await?;
+        Ok(if !is_due || search_sites(&self.0).await? { SEARCH_POLL } else { SEARCH_RETRY_DELAY })
+    }
+}
+
+/// Records whether a site has a block of a current file that has been given up, unless that is known. Returns false if only a site that
+/// cannot be read could tell.
+#[runtime::boxed]
+pub async fn search_sites(member: &Member) -> Result<bool, ClusterError> {
+    let read = |view: View| Ok::<_, ClusterError>(Restorable::is_outdated(&view)?.then(|| view.last_loss()));
+    let Some(last_loss) = member.state.read(read).await? else { return Ok(true) };
+    let sites = member.state.read(|view| view.sites()).await?;
+    let mut found = Restorable { last_loss, evidence: None };
+    let mut is_complete = true;
+    let mut after = (!sites.is_empty()).then_some(Lin(0));
+    while after.is_some() && found.evidence.is_none() {
+        let read = move |view: View| Ok::<_, ClusterError>((losses(&view)?.files(after)?, view.state_time()));
+        let (page, time) = member.state.read(read).await?;
+        let mut given_up = BTreeMap::new();
+        for file in &page.files {
+            let current = file.blocks.values().filter(|lost| lost.is_current && lost.is_given_up);
+            given_up.extend(current.map(|lost| (lost.extent.digest, (file.lin, &lost.extent))));
+        }
+        let wanted: BTreeSet<Digest> = given_up.keys().copied().collect();
+        for site in sites.iter().filter(|_| !wanted.is_empty()) {
+            let digests = Box::pin(look_up(member, site.clone(), &wanted)).await.digests;
+            is_complete &= digests.is_some();
+            if let Some(&(file, extent)) = digests.iter().flatten().find_map(|digest| given_up.get(digest)) {
+                found.evidence =
+                    Some(Evidence { site: site.id, file, offset: extent.offset, block: extent.block, time });
+                break;
+            }
+        }
+        after = page.next;
+    }
+    let is_known = is_complete || found.evidence.is_some();
+    if is_known {
+        member.state.propose(RecordUpdate::default().put(Restorable::NAME, &found, Condition::Any)).await?;
+    }
+    Ok(is_known)
 }
 
 impl Page {
@@ -151,7 +209,7 @@ pub fn send_known(
         let page = losses.files(after)?;
         for file in page.files.into_iter().filter(|file| is_within(&file.path, root)) {
             for lost in file.blocks.into_values().filter(|lost| with_current || !lost.is_current) {
-                let extent = backup::verify::extent_to_heal(view, file.lin, lost.extent)?;
+                let extent = view.extent_to_heal(file.lin, lost.extent)?;
                 let block = v1::LostBlock { path: file.path.clone(), extent: Some(extent.into()) };
                 if runtime::send_blocking(sender, Ok(block)).is_err() {
                     return Ok(());

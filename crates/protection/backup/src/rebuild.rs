@@ -12,23 +12,21 @@
 //! (docs/protocols/protection-repository.md#write-only-nodes), so no other node can continue it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Weak};
 
 use control::StateError;
-use control::job::{JobError, JobKind, Progress};
+use control::job::{JobError, JobKind, NeedsSecret, Progress, Secrets};
 use namespace::View;
-use parking_lot::Mutex;
 use repo::names::BOOTSTRAP_NAME;
 use repo::{
     Backup, BackupCopier, BackupInfo, Bootstrap, CommitKind, Fallback, Inventory, KeyObject, NewCommit, ObjectNumber,
     OwnerObject, RecoveryKit, RepoError, Repository, RunOptions, StateReference, Unlock, mirror,
 };
-use runtime::{OnError, Tasks};
+use runtime::Tasks;
 use serde::{Deserialize, Serialize};
 use types::problem::{Problem, Remedy, Span, Text};
 use types::{Action, Epoch, ErrorKind, MaintenanceStep, PolicyTarget, Principal, SetId, Site, SiteId, text};
 use wire::v1::RebuildReport;
-use wire::{ErrorCode, Failure, JobName, v1};
+use wire::{ErrorCode, Failure, v1};
 
 use crate::sites::maintenance::session::{ClaimedSite, Lock};
 use crate::sites::maintenance::{Maintainer, MaintenanceError, Result, tiered};
@@ -367,7 +365,7 @@ pub struct RebuildKeys {
 #[derive(Clone)]
 pub struct Rebuilder {
     pub(crate) maintainer: Maintainer,
-    pub(crate) keys: Arc<Mutex<BTreeMap<u64, Weak<RebuildKeys>>>>,
+    pub(crate) keys: Secrets<Rebuild>,
 }
 
 impl Rebuilder {
@@ -379,19 +377,17 @@ impl Rebuilder {
         keys: RebuildKeys,
         tasks: &Tasks,
     ) -> Result<v1::Job, Failure> {
-        let keys = Arc::new(keys);
-        let rebuild = Rebuild { site: site.id, site_name: site.name, keys: self.maintainer.context.seed.u64() };
-        self.keys.lock().retain(|_, keys| keys.strong_count() > 0);
-        self.keys.lock().insert(rebuild.keys, Arc::downgrade(&keys));
-        let jobs = self.maintainer.context.jobs();
-        let job = jobs.start(principal, &rebuild).await?;
-        let name: JobName = job.name.parse().expect("a job that was just started has a valid name");
-        let shutdown = tasks.shutdown();
-        tasks.spawn("rebuild keys", OnError::Log, async move {
-            shutdown.unless_cancelled(jobs.ended(&name)).await;
-            drop(keys);
-        });
-        Ok(job)
+        let context = &self.maintainer.context;
+        let rebuild = Rebuild { site: site.id, site_name: site.name, keys: context.seed.u64() };
+        self.keys.start(context.jobs(), principal, &rebuild, keys, tasks).await
+    }
+}
+
+impl NeedsSecret for Rebuild {
+    type Secret = RebuildKeys;
+
+    fn secret_id(&self) -> u64 {
+        self.keys
     }
 }
 
@@ -411,8 +407,7 @@ impl JobKind for Rebuild {
     }
 
     async fn run(&self, rebuilder: &Rebuilder, progress: &Progress) -> Result<RebuildReport, JobError> {
-        let keys = rebuilder.keys.lock().get(&self.keys).and_then(Weak::upgrade);
-        let Some(keys) = keys.as_deref().cloned() else {
+        let Some(keys) = rebuilder.keys.of(self).as_deref().cloned() else {
             let message = "the keys of the other sites were lost with the node that had them: start the \
              rebuild again, which keeps the backups that have been copied";
             return Err(JobError::Failed(Failure::new(ErrorKind::Conflict, ErrorCode::NoGrant, message)));

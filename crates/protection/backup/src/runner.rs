@@ -83,7 +83,7 @@ impl Runner {
 
     /// Creates the context of the node's rebuilds.
     pub fn rebuilder(&self) -> Rebuilder {
-        Rebuilder { maintainer: self.maintainer().doing(Activity::Rebuild), keys: Arc::default() }
+        Rebuilder { maintainer: self.maintainer().doing(Activity::Rebuild), keys: job::Secrets::default() }
     }
 
     /// Returns the runner for the node's other jobs, with the kinds that this crate schedules registered.

@@ -69,7 +69,7 @@ impl JobKind for Job {
         self.scope.subject()
     }
 
-    fn is_dry_run(&self) -> bool {
+    fn is_quiet(&self) -> bool {
         self.scope.path().is_some_and(PathRestore::is_dry_run)
     }
 

@@ -61,7 +61,7 @@ impl JobKind for Rollback {
         in_place::subject(&[self.restore.path.as_slice(), user.as_bytes()].concat(), self.dry_run)
     }
 
-    fn is_dry_run(&self) -> bool {
+    fn is_quiet(&self) -> bool {
         self.dry_run
     }
 

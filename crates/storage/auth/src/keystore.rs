@@ -265,17 +265,17 @@ impl Keystore {
 
     /// Stores one version of a site's credentials, as encoded by the `site` crate.
     pub fn put_site_credentials(&self, id: u64, json: &[u8]) -> Result<(), KeystoreError> {
-        self.put(&format!("{CREDENTIALS_PREFIX}{id}"), json)
+        self.put(&Self::credentials_file(id), json)
     }
 
     /// Reads one version of a site's credentials.
     pub fn site_credentials(&self, id: u64) -> Result<Option<SecretText>, KeystoreError> {
-        self.text(&format!("{CREDENTIALS_PREFIX}{id}"))
+        self.text(&Self::credentials_file(id))
     }
 
     /// Deletes one version of a site's credentials.
     pub fn remove_site_credentials(&self, id: u64) -> Result<(), KeystoreError> {
-        Ok(mirror::remove(&self.files, &self.dir.join(format!("{CREDENTIALS_PREFIX}{id}")))?)
+        Ok(mirror::remove(&self.files, &self.dir.join(Self::credentials_file(id)))?)
     }
 
     /// Lists the IDs of all stored site credentials.
@@ -334,6 +334,38 @@ impl Keystore {
         self.ids(READ_KEY_PREFIX)
     }
 
+    /// The name of the file with the CA's private key.
+    pub const AUTHORITY_KEY: &str = AUTHORITY_KEY;
+
+    /// Returns the name of the file with one version of a site's credentials, or with another secret that has such an ID.
+    pub fn credentials_file(id: u64) -> String {
+        format!("{CREDENTIALS_PREFIX}{id}")
+    }
+
+    /// Returns a number that changes whenever this process changes a keystore. Blocks.
+    pub fn generation() -> u64 {
+        mirror::changes()
+    }
+
+    /// Returns the text of each file that another machine needs to take this node's place, by name. That leaves out the node's own
+    /// key, and what only a running restore or recovery has been granted.
+    pub fn shared_files(&self) -> Result<Vec<(String, SecretText)>, KeystoreError> {
+        let mut found = Vec::new();
+        for entry in self.files.list(&self.dir)? {
+            if let Some(name) = entry.name.to_str().filter(|name| is_shared(name))
+                && let Some(text) = self.text(name)?
+            {
+                found.push((name.to_owned(), text));
+            }
+        }
+        Ok(found)
+    }
+
+    /// Stores one of [`Self::shared_files`]. Ignores any other name.
+    pub fn put_shared_file(&self, name: &str, text: &str) -> Result<(), KeystoreError> {
+        if is_shared(name) { self.put(name, text.as_bytes()) } else { Ok(()) }
+    }
+
     fn ids<T: std::str::FromStr>(&self, prefix: &str) -> Result<Vec<T>, KeystoreError> {
         let entries = self.files.list(&self.dir)?;
         Ok(entries.iter().filter_map(|entry| entry.name.to_str()?.strip_prefix(prefix)?.parse().ok()).collect())
@@ -381,6 +413,13 @@ fn is_key_of(key: &SecretText, root: &AuthorityCertificate) -> Result<bool, PkiE
 
 fn repository_file(repository: RepositoryId) -> String {
     format!("{REPOSITORY_PREFIX}{repository}{REPOSITORY_SUFFIX}")
+}
+
+fn is_shared(name: &str) -> bool {
+    [AUTHORITY_CERTIFICATE, AUTHORITY_KEY, NEXT_AUTHORITY_KEY, ROOTS, GEAR_SEED].contains(&name)
+        || name.strip_prefix(CREDENTIALS_PREFIX).is_some_and(|id| id.parse::<u64>().is_ok())
+        || name.strip_prefix(SERVER_PREFIX).is_some_and(|id| id.parse::<ClusterId>().is_ok())
+        || repository_of_file(name).is_some()
 }
 
 fn repository_of_file(name: &str) -> Option<RepositoryId> {

@@ -40,7 +40,7 @@ pub use join::{
 pub use keystore::{Acquaintances, Keystore, KeystoreError, RepositoryKeys};
 pub use local_connection::LocalConnection;
 pub use local_nodes::{DEFAULT_SOCKET, LocalNode, LocalNodes};
-pub use mirror::{heal_file, heal_files_in};
+pub use mirror::{heal_file, heal_files_in, heal_required_file};
 pub use pki::{
     Authority, AuthorityCertificate, CERTIFICATE_LIFETIME_MAX, Credentials, KeyFingerprint, NextRoot, NodeKey,
     PkiError, Principal, Role, Roots, USER_CERTIFICATE_LIFETIME, Validity, cluster_name, expiry, expiry_notice_seconds,

@@ -14,16 +14,23 @@ use crate::keystore::OWN_FILES;
 
 const SUPERSEDED: &str = ".superseded";
 
-/// Keeps a scrub from restoring a file while that is being changed.
-static LOCK: Mutex<()> = Mutex::new(());
+/// Keeps a scrub from restoring a file while that is being changed, and counts the changes.
+static LOCK: Mutex<u64> = Mutex::new(0);
+
+/// Returns how many writes and removals this process has begun, once none is in progress. Blocks.
+pub(crate) fn changes() -> u64 {
+    *LOCK.lock()
+}
 
 pub(crate) fn write(files: &Files, path: &Path, bytes: &[u8]) -> Result<(), FileError> {
-    let _lock = LOCK.lock();
+    let mut changes = LOCK.lock();
+    *changes += 1;
     files.write_mirrored(path, bytes)
 }
 
 pub(crate) fn remove(files: &Files, path: &Path) -> Result<(), FileError> {
-    let _lock = LOCK.lock();
+    let mut changes = LOCK.lock();
+    *changes += 1;
     files.remove_if_exists(&superseded_path(path))?;
     files.remove_mirrored(path)
 }
@@ -32,6 +39,13 @@ pub(crate) fn remove(files: &Files, path: &Path) -> Result<(), FileError> {
 /// left as it is. Returns the bytes checked. Blocks.
 pub fn heal_file(files: &Files, path: &Path) -> Result<u64, FileError> {
     let _lock = LOCK.lock();
+    if files.exists(path)? { heal_existing(files, path) } else { Ok(0) }
+}
+
+/// Like [`heal_file`], but also restores a missing file. Blocks.
+pub fn heal_required_file(files: &Files, path: &Path) -> Result<u64, FileError> {
+    let _lock = LOCK.lock();
+    files.reinstate_mirrored(path)?;
     if files.exists(path)? { heal_existing(files, path) } else { Ok(0) }
 }
 
@@ -74,7 +88,7 @@ pub fn heal_files_in(files: &Files, dir: &Path) -> Result<u64, FileError> {
         .collect();
     let heal = |name: &str| {
         let path = dir.join(name);
-        if OWN_FILES.contains(&name) { heal_file(files, &path) } else { heal_secret(files, &path) }
+        if OWN_FILES.contains(&name) { heal_required_file(files, &path) } else { heal_secret(files, &path) }
     };
     names.into_iter().map(heal).sum()
 }
@@ -145,7 +159,7 @@ mod tests {
         write(&files, &key, TEXT).unwrap();
         files.remove(&key).unwrap();
         heal_files_in(&files, dir.path()).unwrap();
-        assert!(files.exists(&dir.path().join("node.key.copy")).unwrap());
+        assert_eq!(files.read(&key).unwrap(), TEXT);
     }
 
     #[test]

@@ -118,6 +118,8 @@ pub(crate) struct Inner {
     recovery: Recovery,
     was_closed: bool,
     pub(crate) revision: Arc<RevisionFile>,
+    /// The free bytes that puts leave for a copy of the metadata, besides the configured reserve.
+    pub(crate) metadata_reserve: Arc<AtomicU64>,
     fault: FaultLatch,
     /// Set once the identity file is gone. Never cleared: the open files may no longer be those in the directory.
     deleted: FaultLatch,
@@ -378,7 +380,7 @@ impl Inner {
             quarantined_blocks: used.quarantined,
             segments,
             free_bytes: space.free,
-            reserve_bytes: self.options.reserve_bytes,
+            reserve_bytes: self.options.reserve_bytes.saturating_add(self.metadata_reserve.load(Ordering::Relaxed)),
             capacity_bytes: self.options.capacity_bytes.map_or(space.total, |limit| limit.min(space.total)),
             is_reconciled: reconciled == Reconciled::Yes,
             is_suspect: matches!(reconciled, Reconciled::No | Reconciled::Running),
@@ -427,9 +429,10 @@ fn open(options: Options, context: Context) -> Result<BlockStore> {
         metrics: metrics.clone(),
         stop: tasks.shutdown(),
         uncounted: 0,
+        metadata_reserve: Arc::default(),
         _lock: lock,
     };
-    let writer_steps = Arc::clone(&thread.steps);
+    let (writer_steps, metadata_reserve) = (Arc::clone(&thread.steps), Arc::clone(&thread.metadata_reserve));
     start(&tasks, thread, queue, writer.downgrade()).map_err(|source| BlockStoreError::Thread { volume, source })?;
     let reader =
         Reader { index, segments, suspects, completed_reads: Arc::default(), last_page: Arc::default(), writer };
@@ -449,6 +452,7 @@ fn open(options: Options, context: Context) -> Result<BlockStore> {
         was_closed: was_closed && recovery == Recovery::default(),
         recovery,
         revision,
+        metadata_reserve,
         fault,
         deleted: FaultLatch::default(),
     };

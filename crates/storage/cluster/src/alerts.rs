@@ -291,10 +291,14 @@ fn failed_disk(status: &v1::NodeStatus, failed: &v1::FailedVolume) -> v1::Alert 
     let v1::FailedVolume { volume, dir, reason, transient } = failed;
     let node = name(status);
     let subject = format!("{node}:{dir}");
-    // A new disk has taken its directory, so only its UUID is left to name it in a command.
+    // A new disk has taken its directory, or an import has lacked it, so only its UUID is left to name it in a command.
     if dir.is_empty() {
-        let summary = text!("A former disk of node {} is gone, and a new one has its directory.", Span::node(node));
-        let remedies = [Remedy::check_disks(node), Remedy::remove_former_disk(node, volume)];
+        let summary = text!(
+            "A former disk of node {} is gone: a new one has its directory, or an import has gone on without it.",
+            Span::node(node)
+        );
+        let remedies =
+            [Remedy::check_disks(node), Remedy::add_former_disk(node), Remedy::remove_former_disk(node, volume)];
         return AlertCode::DiskFailed.alert(&subject, summary).with_remedies(remedies);
     }
     let (code, problem, remedy) = if *transient {

@@ -28,6 +28,8 @@ pub struct Device {
     pub drives: String,
     /// Their serial numbers, likewise.
     pub serial_numbers: String,
+    /// The `st_dev` of the file system.
+    pub file_system: Option<u64>,
 }
 
 /// Looks at each directory once, so that a disk which stalls later does not hold up the status that reports it.
@@ -60,7 +62,7 @@ impl Device {
     pub fn under(dir: &Path) -> Self {
         let Ok(device) = fs::metadata(dir).map(|metadata| metadata.dev()) else { return Self::default() };
         let number = format!("{}:{}", rustix::fs::major(device), rustix::fs::minor(device));
-        Self::read(&Path::new("/sys/dev/block").join(number))
+        Self { file_system: Some(device), ..Self::read(&Path::new("/sys/dev/block").join(number)) }
     }
 
     fn read(device: &Path) -> Self {
@@ -72,6 +74,7 @@ impl Device {
             class: rotates.max().map(|rotates| if rotates { DiskClass::Hdd } else { DiskClass::Ssd }),
             drives: names.collect::<Vec<_>>().join(","),
             serial_numbers: drives.iter().filter_map(|drive| serial_number(drive)).collect::<Vec<_>>().join(","),
+            file_system: None,
         }
     }
 }
@@ -158,7 +161,7 @@ mod tests {
         assert_eq!(add("loop0", Some(("loop/backing_file", "/image\n")), &[]), None);
         assert_eq!(add("md1", None, &["dm-0", "loop0"]), None);
         assert_eq!(add("md2", None, &["md2"]), None, "a cycle");
-        assert_eq!(Device::under(Path::new("/proc")), Device::default());
+        assert_eq!(Device { file_system: None, ..Device::under(Path::new("/proc")) }, Device::default());
 
         add("sda", Some(("queue/rotational", "1\n")), &[]);
         add("sda", Some(("device/vpd_pg80", "\0\0\0$    ZL2A0001")), &[]);

@@ -99,10 +99,10 @@ impl ClusterError {
                 vec![Remedy::show_nodes()]
             }
             Self::State(error) if error.damage().is_some() => {
-                vec![Remedy::wait_for_repair(), Remedy::salvage_metadata()]
+                vec![Remedy::wait_for_repair()]
             }
             Self::Volume(VolumeError::NotEmpty { .. }) => {
-                vec![Remedy::join_cluster(), Remedy::reuse_volumes(), Remedy::recover_cluster()]
+                vec![Remedy::join_cluster(), Remedy::import_disks(), Remedy::reuse_volumes(), Remedy::recover_cluster()]
             }
             Self::Volume(VolumeError::OtherCluster { .. }) => vec![Remedy::reuse_volumes()],
             _ => Vec::new(),

@@ -24,7 +24,7 @@ use wire::{AlertCode, ErrorCode};
 
 use crate::balance::{read_topology, with_space};
 use crate::net::Survey;
-use crate::repair::losses_in;
+use crate::repair::{Restorable, losses_in};
 use crate::rules::strict_pools;
 use crate::status::{Scope, cluster_status};
 use crate::{ClusterError, ReplicatedState, Result};
@@ -53,7 +53,9 @@ pub(crate) fn assess(status: &mut v1::ClusterStatus, view: &View) -> Result<()> 
     let lost = lost_blocks(view, topology)?;
     let is_readable = redundancy.unreadable_groups == 0 && lost.is_none();
     status.alerts.extend(lost);
+    status.alerts.extend(Restorable::alert(view)?);
     crate::survival::assess(status, view, topology, is_readable)?;
+    crate::copies::assess(status, view)?;
     status.alerts.extend(redundancy_problems(status, topology, redundancy, &plan, view.has_lost_replicas()?));
     status.alerts.sort_by_key(|alert| Reverse(alert.severity));
     status.set_health(match status.alerts.first().map(v1::Alert::severity) {

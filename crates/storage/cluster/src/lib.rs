@@ -8,6 +8,7 @@
 //! | [`repair`] | detection of lost replicas, and replica repair |
 //! | [`balance`] | pools, and the moves of replicas between volumes |
 //! | [`capacity`] | the daily samples of the usable space |
+//! | [`copies`] | which volumes keep a copy of the metadata |
 //! | [`defragment`] | flushing tails, merging short extents, and replacing mostly dead blocks |
 //! | [`erasure`] | conversion of cold blocks to shards, and back |
 //! | [`gc`] | deletion of freed, orphaned and stray replicas |
@@ -30,6 +31,7 @@ mod action_rate;
 mod alerts;
 pub mod balance;
 pub mod capacity;
+pub mod copies;
 pub mod data;
 pub mod defragment;
 pub mod device;

@@ -153,6 +153,10 @@ impl<E: From<ClusterError> + From<StateError> + Into<StateError> + Send + 'stati
         <Self as State<E>>::applied_after(self, index)
     }
 
+    fn until_copied(&self) -> BoxFuture<'_, ()> {
+        self.wait_for_copies().boxed()
+    }
+
     fn is_leader(&self) -> bool {
         self.consensus.is_leader()
     }

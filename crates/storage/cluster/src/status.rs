@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use auth::{Credentials, Identity};
 use blockstore::volumes::{FailedVolume, VolumeSpace, Volumes, VolumesStatus};
+use consensus::CopyStatus;
 use futures::future::BoxFuture;
 use namespace::{Backlog, TimeJump, View};
 use runtime::{TaskReport, Tasks, WallTime};
@@ -35,6 +36,8 @@ pub type ExpiryCheck = Box<dyn Fn(Timestamp) -> Vec<v1::ListenerCertificate> + S
 pub struct NodeReporter {
     /// Reports capacity and failures.
     pub volumes: Arc<Volumes>,
+    /// Reports the lag of the copies of the metadata.
+    pub consensus: consensus::Handle,
     /// The data directory.
     pub data_dir: PathBuf,
     /// Reports the devices of the directories.
@@ -68,7 +71,8 @@ impl LocalStatus for NodeReporter {
         Box::pin(async move {
             let VolumesStatus { capacity, volumes, damaged_blocks, unreconciled, suspect, failed } =
                 self.volumes.status().await;
-            let data_dir_luks = self.devices.get(None, Some(self.data_dir.as_path())).await.luks;
+            let system = self.devices.get(None, Some(self.data_dir.as_path())).await;
+            let copies = self.consensus.copies();
             let clock = self.clock.report();
             let now = Timestamp { seconds: clock.now.unwrap_or_default().seconds, nanoseconds: 0 };
             let mut reported = Vec::new();
@@ -88,6 +92,8 @@ impl LocalStatus for NodeReporter {
                     device: device.drives,
                     serial_number: device.serial_numbers,
                     latency: self.volumes.latency(space.volume).map(wire::duration_message),
+                    separate: device.file_system.zip(system.file_system).is_some_and(|(own, other)| own != other),
+                    metadata_copy_lag: copies.get(&space.volume).and_then(CopyStatus::lag).map(wire::duration_message),
                     ..integrity
                 });
             }
@@ -101,7 +107,7 @@ impl LocalStatus for NodeReporter {
                 failed_volumes: failed.into_iter().map(failed_volume).collect(),
                 volumes: reported,
                 data_dir: Some(self.metadata_space.report()),
-                data_dir_luks,
+                data_dir_luks: system.luks,
                 damaged_blocks,
                 repair_bytes_per_second: self.activity.repair_rate(),
                 unreconciled_volumes: unreconciled.iter().map(ToString::to_string).collect(),

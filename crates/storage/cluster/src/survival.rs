@@ -34,6 +34,7 @@ pub fn assess(status: &mut v1::ClusterStatus, view: &View, topology: &Topology, 
         locations: locations.and_then(|locations| locations.try_into().ok()),
         single_parity_backup: backup.into(),
         scrub_time: oldest_scrub(&status.nodes),
+        ..Default::default()
     });
     let problem = checked.and_then(|checked| checked.problem).filter(|_| backup == Backup::Missing);
     status.alerts.extend(problem.map(|problem| parity_alert(view, topology, problem)).transpose()?);

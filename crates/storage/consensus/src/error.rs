@@ -91,7 +91,7 @@ pub enum ConsensusError {
     /// (docs/protocols/storage-cluster.md#node-identity).
     #[error(
         "{} is missing, but node {node} is a cluster member; a node that lost its Raft log must not vote. Move \
-         {} aside and join it as a new node with a new token",
+         {} aside and join it as a new node with a new token, or start it with --import DISK if it was the only one",
         missing.display(),
         data_dir.display()
     )]
@@ -159,7 +159,7 @@ pub enum ConsensusError {
         /// The node's data directory.
         data_dir: PathBuf,
     },
-    /// The log or state is damaged, and only a [`crate::Salvage`] can continue.
+    /// The log or state is damaged, and only a [`crate::LossyRepair`] can continue.
     #[error(
         "the metadata is damaged, and no other node has supplied an intact copy ({reason}). If the cluster has other \
          nodes, start them and then this one. Otherwise run holdfastd with its \
@@ -179,18 +179,14 @@ pub enum ConsensusError {
         data_dir.display()
     )]
     VoteLost { path: PathBuf, data_dir: PathBuf },
-    /// A [`crate::Salvage`] is not needed.
+    /// A [`crate::LossyRepair`] is not needed.
     #[error("the repair was refused: {reason}")]
     RepairRefused { reason: &'static str },
-    /// No consistent state can be saved.
+    /// Neither the state nor a copy of it is intact, and the log cannot rebuild it.
     #[error(
-        "too little of the metadata is intact for a repair; log entries may have been applied, but nothing was discarded ({reason})"
+        "the metadata is damaged, and none of this node's disks has an intact copy; nothing was discarded ({reason})"
     )]
-    BeyondRepair {
-        reason: String,
-        /// What is unreadable, in lines for an administrator.
-        losses: Vec<String>,
-    },
+    BeyondRepair { reason: String },
     /// A [`crate::Conversion`] cannot use the files as the previous release has left them.
     #[error("{reason}")]
     NotConvertible { reason: String },
@@ -247,7 +243,7 @@ impl ConsensusError {
         match self {
             Self::Log(error) => error.is_damage(),
             Self::State(error) => error.damage().is_some(),
-            other => matches!(other, Self::EntriesLost { .. } | Self::StateBehindLog { .. }),
+            other => matches!(other, Self::EntriesLost { .. } | Self::StateBehindLog { .. } | Self::LogLost { .. }),
         }
     }
 

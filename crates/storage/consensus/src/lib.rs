@@ -7,6 +7,7 @@
 //! | --- | --- |
 //! | `member` | the running member: startup, [`Handle`], routing to the leader, message server, log purging |
 //! | `repair` | replacing a damaged or unconverted log and state while the member is stopped |
+//! | `copy` | checkpoints and committed entries on other disks, for a repair or an import |
 //! | `propose` | group commit, and forwarding from followers |
 //! | `read` | read index batching and leader leases |
 //! | `leader` | leadership transfer, stall detection, membership changes |
@@ -28,6 +29,7 @@
 //! [`Options`] bounds the queues, entry size, entries in flight and retained log.
 
 mod apply;
+mod copy;
 mod error;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
@@ -46,6 +48,7 @@ mod repair;
 mod snapshot;
 mod state;
 
+pub use copy::{CopyHistory, CopyOptions, CopyStatus, FoundCopy, OpenCopy, RestoredState};
 pub use error::ConsensusError;
 pub(crate) use error::Result;
 #[doc(hidden)]
@@ -59,16 +62,17 @@ pub use options::{Batching, Options, Retention, Timing};
 pub use raft::RequestResult;
 pub use raft::position::Position;
 pub use raft::status::{Member, Role, Status, Vote};
-pub use repair::{Conversion, Damage, DamagedState, Healing, Salvage, StateSource, fetch_state, heal};
+pub use repair::{Conversion, Damage, DamagedState, Healing, LossyRepair, StateSource, fetch_state, heal};
 #[doc(hidden)]
 pub use snapshot::{BareSnapshot, BareState};
 pub use state::StateError;
 
 /// The names and versions of this crate's disk and wire formats, as shown by `--version`.
-pub const FORMATS: [(&str, u32); 5] = [
+pub const FORMATS: [(&str, u32); 6] = [
     ("Raft log segment", log::SEGMENT_VERSION as u32),
     ("Raft log record", log::RECORD_VERSION as u32),
     ("Raft vote", log::VOTE_VERSION as u32),
     ("Raft entry", raft::payload::VERSION as u32),
     ("Raft message", net::message::VERSION as u32),
+    ("metadata copy", copy::LABEL_VERSION as u32),
 ];

@@ -32,6 +32,8 @@ pub struct Options {
     pub cache_bytes: usize,
     /// Describes damage to the state store that [`heal`](crate::heal) cannot repair. The member then serves what is readable.
     pub state_damage: Option<String>,
+    /// The directories in which a repair looks for this member's [copies of the metadata](crate::FoundCopy).
+    pub copies: Vec<PathBuf>,
 }
 
 /// Elections, heartbeats and deadlines.
@@ -111,6 +113,7 @@ impl Options {
             reserve_bytes: 256 << 20,
             cache_bytes: namespace::CACHE_BYTES,
             state_damage: None,
+            copies: Vec::new(),
         }
     }
 }

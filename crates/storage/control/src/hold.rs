@@ -23,7 +23,7 @@ pub enum Cause {
     MetadataReverted,
     /// A volume has blocks that were written with another copy of the metadata.
     UnknownBlocks,
-    /// `holdfastd --repair` has lost something.
+    /// A repair of the metadata, or an import from its copy, has lost something.
     MetadataRepaired,
     /// `holdfastd --force-new-cluster` has given up the changes that had not reached the survivor.
     ClusterForced,
@@ -63,7 +63,7 @@ impl Cause {
         match self {
             Self::MetadataReverted => "The metadata is an older copy: these volumes have seen later changes:",
             Self::UnknownBlocks => "These volumes have blocks that were written with another copy of the metadata:",
-            Self::MetadataRepaired => "A repair of the metadata has lost what is listed in",
+            Self::MetadataRepaired => "A repair or an import of the metadata may have lost changes, as described in",
             Self::ClusterForced => "A new cluster was forced, and lacks any changes that had not reached",
             Self::VolumesReused => "The recovery has left blocks of the lost cluster, which may be in no backup, in",
             Self::MetadataDiverged => "The cluster has continued from older metadata, and lacks changes that are on",

@@ -64,6 +64,12 @@ pub trait State<E: From<StateError> + Into<StateError> + Send + 'static = StateE
         Box::pin(std::future::ready(()))
     }
 
+    /// Waits until every current copy of the metadata has all that this node has applied. It must precede each deletion of blocks or
+    /// repository objects (docs/protocols/storage-deletion.md#copies-of-the-metadata). The provided method is for a state without copies.
+    fn until_copied(&self) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::ready(()))
+    }
+
     /// Returns whether this node is the Raft leader.
     fn is_leader(&self) -> bool;
 }

@@ -24,7 +24,7 @@
 //! | `check` | the invariant checker (fsck) |
 //! | `view` | the read API |
 //! | `apply` | [`Store`]: log entries in, results out |
-//! | `salvage` | [`ClosedStore`]: verifying a store, and copying what is intact |
+//! | `closed` | [`ClosedStore`]: verifying a store that no one writes |
 //!
 //! # Durability
 //! The store runs without a WAL and relies on RocksDB's atomic batches and `atomic_flush`. Each write batch includes
@@ -42,6 +42,7 @@ mod audit;
 mod backup;
 mod blocks;
 mod check;
+mod closed;
 mod error;
 mod file_audit;
 mod fs;
@@ -51,7 +52,6 @@ pub mod fuzzing;
 mod quota;
 mod record;
 mod rules;
-mod salvage;
 mod schema;
 mod session;
 mod snapshot;
@@ -64,11 +64,11 @@ pub use apply::{Applied, Entry, MembershipChange, PendingCheck, Prepared, Result
 pub use audit::AuditRetention;
 pub use backup::destinations::{Destination, Destinations};
 pub use check::{CheckReport, Inconsistency};
+pub use closed::{ClosedStore, TableSize};
 pub use error::{DatabaseFault, Failure, StoreError};
 pub use fs::fragmentation::{FragmentedRegion, Region, WINDOW_LENGTH, window_of};
 pub use quota::allowance::Coverage;
 pub use rules::InheritedRule;
-pub use salvage::{ClosedStore, Salvaged, TableSize};
 pub use schema::change_flags::ChangeFlags;
 pub use schema::family::Family;
 pub use schema::rows::{FinalPermissions, HeldLeases, LastConsistencyCheck, LeaseCounts, Usage};

@@ -33,6 +33,8 @@ pub enum Bug {
     KeptTestSettings,
     /// A rewrite ignores a write that came after it had read the range
     BlindRewrite,
+    /// Blocks are deleted before the copies of the metadata know that they are unused
+    UncopiedDeletion,
     /// A mount that has lost its leases discards its change log
     DiscardedLog,
     /// A cluster that has lost the end of its history issues the same IDs again
@@ -75,6 +77,7 @@ impl Bug {
             Self::UnfencedWrite => Some("planted-unfenced-write"),
             Self::KeptTestSettings => Some("planted-kept-test-settings"),
             Self::BlindRewrite => Some("planted-blind-rewrite"),
+            Self::UncopiedDeletion => Some("planted-uncopied-deletion"),
             Self::DiscardedLog => Some("planted-discarded-log"),
             Self::RepeatedIds => Some("planted-repeated-ids"),
             Self::RotationRace => Some("planted-rotation-race"),

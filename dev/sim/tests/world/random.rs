@@ -82,6 +82,12 @@ fn clusters_change_roles() {
 }
 
 #[test]
+fn nodes_lose_their_data_directories() {
+    let (has_passed, report) = simulate("--scenario metadata --seed 1");
+    assert!(has_passed && report.contains("loss of all data directories"), "{report}");
+}
+
+#[test]
 fn lone_node_lives_for_twelve_days() {
     let (has_passed, report) = simulate("--scenario years --seed 119 --days 12 --wakings 1");
     assert!(has_passed && report.contains("table tiered") && report.contains("restored-backup"), "{report}");

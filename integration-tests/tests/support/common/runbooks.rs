@@ -43,6 +43,16 @@ pub fn until_healthy(cli: &Cli, names: &[&str]) {
     wait_for("a healthy cluster", DEADLINE, poll).unwrap();
 }
 
+/// Waits until so many volumes have a current copy of the metadata.
+#[track_caller]
+pub fn until_copies(cli: &Cli, count: u64) {
+    let poll = || {
+        let status = cli.run_json("cluster status").rows().pop().unwrap_or_default();
+        if status["survival"]["metadata_copies"] == count { Ok(()) } else { Err(status) }
+    };
+    wait_for(&format!("{count} copies"), DEADLINE, poll).unwrap();
+}
+
 /// Gives a cluster what the runbook "A full cluster" names, and a webhook.
 pub fn prepare_to_fill(cli: &Cli) -> Webhook {
     fs::create_dir(cli.dir().join("bucket")).unwrap();

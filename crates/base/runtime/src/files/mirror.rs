@@ -23,6 +23,12 @@ impl Files {
         self.remove_if_exists(path)
     }
 
+    /// Creates a missing file empty if its copy is intact, so that [`Files::heal_mirrored`] finds it damaged instead of deleted.
+    pub fn reinstate_mirrored(&self, path: &Path) -> Result<()> {
+        let has_copy = || self.read_from_disk(&copy_path(path)).is_ok_and(|stored| content_of(&stored).is_some());
+        if !self.exists(path)? && has_copy() { self.write_atomic(path, b"", FILE_MODE) } else { Ok(()) }
+    }
+
     /// Reads a file and its copy from the disk, makes them agree, and returns the length of the content in bytes.
     ///
     /// If they differ and the copy is intact, `is_damaged` gets the file's content and the copy's, and decides whether the

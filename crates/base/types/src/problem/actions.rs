@@ -84,8 +84,9 @@ actions! {
     BackUpReadableFiles = back_up_readable_files(), "Back up the files that can still be read.",
         Means::Manual, guide: "runbooks.md#damaged-metadata";
     RepairMetadata = repair_metadata(node: Node),
-        "If no other node is intact, stop {node} and repair its metadata. What cannot be read is lost.",
-        Means::Command("holdfastd --repair"), destructive: true, guide: "runbooks.md#damaged-metadata";
+        "If no other node is intact, stop {node}, move its data directory aside, and start it for a recovery from the \
+         backup. Changes since the backup are lost.",
+        Means::Command("holdfastd --reuse-volumes"), destructive: true, guide: "runbooks.md#damaged-metadata";
     PutBackDataDirectory = put_back_data_directory(),
         "If you have a newer copy of the data directory, stop its node and put that copy back. Changes made since \
          this alert are then lost.",
@@ -167,10 +168,8 @@ actions! {
         destructive: true, guide: "runbooks.md#lost-blocks";
     RewindClusterTime = rewind_cluster_time(), "If the given time is the current one, set the cluster's time back.",
         Means::Option { subcommand: "cluster accept-time", option: "--rewind" };
-    SalvageMetadata = salvage_metadata(),
-        "If the node cannot rebuild its metadata by itself, stop it and repair the metadata. What cannot be \
-         read is lost.",
-        Means::Command("holdfastd --repair"), destructive: true, guide: "runbooks.md#damaged-metadata";
+    ImportDisks = import_disks(), "If the system disk of its node was lost, import that node's disks.",
+        Means::Command("holdfastd --import DIR --kit FILE"), guide: "runbooks.md#a-lost-system-disk";
     FinishFencing = finish_fencing(), "Heal or delete the files with lost blocks. The fenced node is then removed.",
         Means::Command("holdfast fs damaged"), guide: "runbooks.md#lost-quorum";
     ListNodes = list_nodes(), "List the nodes.", Means::Command("holdfast node list");
@@ -192,6 +191,12 @@ actions! {
         Means::Manual;
     ReplaceDisk = replace_disk(node: Node, disk: Disk), "Mount a new disk on {node}, and replace {disk} with it.",
         Means::Command("holdfast disk replace {node} {disk} NEW");
+    AddFormerDisk = add_former_disk(node: Node), "If the disk still works, mount it on {node}, and add it there again.",
+        Means::Command("holdfast disk add DIR");
+    RefillDisk = refill_disk(node: Node, disk: Disk),
+        "If {disk} is lost for good, mount a new disk on {node}, and refill it from the backups. That needs the recovery kit.",
+        Means::Command("holdfast disk replace {node} {disk} NEW --kit FILE"),
+        destructive: true, guide: "nodes.md#replace-a-disk";
     ReplaceDiskAcceptingLoss = replace_disk_accepting_loss(node: Node, disk: Disk),
         "If {disk} is lost for good, mount a new disk on {node} and replace it. The data that only it had can then \
          come back only from a backup.",
@@ -264,7 +269,7 @@ actions! {
         "List the files that cannot be read, and the backups that have them.",
         Means::Command("holdfast fs damaged --offline");
     HealFromSite = heal_from_site(site: Site),
-        "Bring the lost data back from the backups at the site {site}. That needs its passphrase.",
+        "Bring the lost data back from the backups at the site {site}. That needs its passphrase or its recovery kit.",
         Means::Command("holdfast repo heal --site {site}"), guide: "runbooks.md#lost-blocks";
     RaiseDirectoryQuota = raise_directory_quota(path: Path, bytes: Value),
         "Raise the quota of {path} to {bytes}.",

@@ -105,12 +105,18 @@ alert_codes! {
     NodeDown = "node_down", Error, Node,
         "Another failure may make files unavailable, or destroy them.",
         |node| [start_node(node), remove_node(node)];
+    FilesRestorable = "files_restorable", Error, Site,
+        "Those files cannot be read until they are healed, restored or deleted.",
+        |site| [heal_from_site(site), list_damaged_files()];
     NodeDiverged = "node_diverged", Error, Value,
         "The node may show wrong names, sizes or contents of files.",
         |name| [remove_diverged_node(name)];
     MetadataDamaged = "metadata_damaged", Error, Node,
         "Some files or settings may be unreadable on the node, and it may stop.",
         |node| [back_up_readable_files(), repair_metadata(node)];
+    MetadataNotCopied = "metadata_not_copied", Warning, Node,
+        "If all data directories are lost or damaged, the changes since the last backup may be lost too.",
+        |_| [add_disk()];
     MetadataReverted = "metadata_reverted", Error, Value,
         "The later changes are missing, but their data is kept. No backup runs, and removing older files frees no space.",
         |_| [save_recent_changes(), put_back_data_directory(), release_hold("metadata_reverted")];

@@ -71,6 +71,11 @@ impl Client {
         /// # Errors
         /// `InvalidRequest` if the data does not match the digest; `Unavailable` without a write quorum.
         restore_block(RestoreBlockRequest) -> RestoreBlockResponse = verification.restore_block, "restore the block", Transfer;
+        /// Starts a job that brings lost blocks back from a site.
+        ///
+        /// # Errors
+        /// `InvalidRequest` if the key is that of no site.
+        heal(HealRequest) -> Job = verification.heal, "start healing";
         /// Returns a page of the files with lost blocks. `page_token` is empty for the first.
         lost_files(ListLostFilesRequest) -> ListLostFilesResponse = verification.list_lost_files, "list the damaged files", Long;
         /// Gives up some lost blocks. `page_token` is empty at first, and then that of the previous response.

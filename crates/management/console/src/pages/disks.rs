@@ -3,16 +3,19 @@
 use std::time::Duration;
 
 use axum::http::StatusCode;
+use axum::response::Response;
 use maud::{Markup, html};
 use web::format;
 use wire::v1::{self, NodeStatus, UnusedDisk};
 
+use super::heal;
 use super::nodes::disk_state;
 use crate::form::{self, Fields, Frame};
 use crate::{Page, PageError, Result, ui};
 
 pub const ADD: &str = "add_disk";
-pub const REPLACE: &str = "replace_disk";
+const REPLACE: &str = "replace_disk";
+pub const REPLACEMENT_CONTROLS: [&str; 6] = [form::SECTION, "volume", "dir", "kit", "accept_loss", form::CONFIRMATION];
 /// A disk that has stalled must not hold up the page that replaces it.
 const LIST_TIMEOUT: Duration = Duration::from_secs(12);
 const HOW_TO_OFFER: &str = "A disk appears here once it has an empty file system, such as ext4 or XFS, that is mounted \
@@ -58,8 +61,8 @@ fn choices(fields: &Fields, disks: &[UnusedDisk]) -> Markup {
     fields.with_error("dir", choices)
 }
 
-/// Starts to replace or remove the chosen disk, and returns the notice.
-pub async fn replace(page: &Page, node: u64, fields: &Fields) -> Result<String> {
+/// Starts to replace or remove the chosen disk, and to bring back from a backup what only that had.
+pub async fn replace(page: &Page, node: u64, status: &NodeStatus, fields: &Fields) -> Result<Response> {
     let (volume, dir) = (fields.text("volume").to_owned(), fields.exact("dir").to_owned());
     if volume.is_empty() || !fields.is_checked("dir") {
         return Err(PageError::invalid("Choose the old disk, and what replaces it.").at(if volume.is_empty() {
@@ -68,15 +71,25 @@ pub async fn replace(page: &Page, node: u64, fields: &Fields) -> Result<String> 
             "dir"
         }));
     }
-    let accept_loss = fields.is_confirmed("accept_loss")?;
+    let kit = match fields.optional("kit") {
+        Some(_) => Some(heal::checked_kit(page, fields).await?),
+        None => None,
+    };
+    let has_failed = status.failed_volumes.iter().any(|failed| failed.volume == volume);
+    let accept_loss = (kit.is_some() && has_failed) || fields.is_confirmed("accept_loss")?;
+    let here = format!("/nodes/{node}");
     if dir.is_empty() {
-        let request = v1::RetireVolumeRequest { node, volume, accept_loss };
-        page.api().nodes().retire_volume(request).await?;
-        return Ok("The disk is being emptied. Keep it until it is no longer listed.".to_owned());
+        if kit.is_some() {
+            return Err(PageError::invalid("Choose a new disk for the data from the backup.").at("dir"));
+        }
+        page.api().nodes().retire_volume(v1::RetireVolumeRequest { node, volume, accept_loss }).await?;
+        return Ok(page.redirect(&here, "The disk is being emptied. Keep it until it is no longer listed."));
     }
     let request = v1::ReplaceVolumeRequest { node, volume, dir, disk_class: None, accept_loss };
     let job = page.api().nodes().replace_volume(request).await?.into_inner();
-    Ok(format!("Job {} fills the new disk. Keep the old one until it is no longer listed.", job.name))
+    let notice = format!("Job {} fills the new disk. Keep the old one until it is no longer listed.", job.name);
+    let Some(kit) = kit else { return Ok(page.redirect(&here, notice)) };
+    Ok(page.redirect(&format!("/jobs/{}", heal::start(page, &kit, Some(job.name)).await?.name), notice))
 }
 
 /// Returns both forms. `submitted` is the one that was rejected, if any.
@@ -127,17 +140,21 @@ fn replacement_card(page: &Page, action: &str, node: &NodeStatus, disks: &[Unuse
         h3 { "New disk" }
         label.check { input type="radio" name="dir" value="" checked[fields.is_checked("dir") && fields.exact("dir").is_empty()] required; "None: move its data to the other disks" }
         (choices(fields, disks))
+        @if !node.failed_volumes.is_empty() {
+            h3 { "Data that only the failed disk has" }
+            p { "With the recovery kit, the failed disk is given up, and its data comes back from the backups. The job names the files that \
+                 those lack. If the disk may only be unplugged, check that first." }
+            (page.if_confidential(heal::kit_control(fields, false)))
+        }
         (fields.risky_checkbox(
             "accept_loss",
             "If the old disk has failed, give up the data that only it has",
             "Data that is given up can come back only from a backup.",
         ))
-        @if !node.failed_volumes.is_empty() {
-            p.muted { "Files that are given up can be restored from " a href="/backups" { "Backups" } "." }
-        }
     };
     let confirm = Some("Move the data off the old disk, and then remove it from the cluster?");
+    let action = &format!("{action}/replacement");
     let frame =
         Frame { title: "Replace a disk", action, method: "Nodes/ReplaceVolume", button: "Replace disk", confirm };
-    fields.card(page, &frame, controls)
+    fields.upload_card(page, &frame, controls)
 }

@@ -1,6 +1,6 @@
 //! Join tokens, and the page of a node: its disks, its mode and its removal.
 
-use axum::extract::{Form, Path};
+use axum::extract::{Form, Multipart, Path};
 use axum::response::{IntoResponse as _, Redirect, Response};
 use maud::{Markup, html};
 use wire::v1::{self, NodeMode};
@@ -57,12 +57,21 @@ pub async fn submit(page: Page, Path(id): Path<u64>, Form(fields): Form<Fields>)
     let dir = fields.exact("dir");
     let outcome = match fields.text(form::SECTION) {
         disks::ADD => Box::pin(disks::add(&page, id, dir)).await.map(|()| here(format!("Added disk {dir}."))),
-        disks::REPLACE => Box::pin(disks::replace(&page, id, &fields)).await.map(here),
         _ => Box::pin(set_mode(&page, id, name(&node), &fields))
             .await
             .map(|outcome| page.redirect("/nodes", format!("Node {} {outcome}", name(&node)))),
     };
     match outcome {
+        Ok(response) => Ok(response),
+        Err(error) => Ok(Box::pin(render(&page, id, &node, &fields.rejected(error))).await),
+    }
+}
+
+/// This form has a path of its own, because it may upload a recovery kit.
+pub async fn replace_disk(page: Page, Path(id): Path<u64>, upload: Multipart) -> PageResult {
+    let fields = Fields::read_upload(upload, &disks::REPLACEMENT_CONTROLS).await?;
+    let node = find(&page, id).await?;
+    match Box::pin(disks::replace(&page, id, &node, &fields)).await {
         Ok(response) => Ok(response),
         Err(error) => Ok(Box::pin(render(&page, id, &node, &fields.rejected(error))).await),
     }

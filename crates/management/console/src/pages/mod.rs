@@ -12,6 +12,7 @@ mod disks;
 mod exports;
 mod file_audit;
 pub mod guide;
+mod heal;
 pub mod help;
 mod incident;
 mod inventory;
@@ -46,6 +47,8 @@ pub fn routes() -> Router<App> {
         .route("/nodes/token", post(membership::create_token))
         .route("/nodes/disks", get(membership::choose_node))
         .route("/nodes/{id}", get(membership::show).post(membership::submit))
+        .route("/nodes/{id}/replacement", post(membership::replace_disk))
+        .route(heal::PATH, get(heal::show).post(heal::submit))
         .route("/standby", get(standby::checks))
         .route("/standby/test", post(standby::start_test))
         .route("/activity", get(activity::show))

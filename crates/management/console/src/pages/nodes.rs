@@ -29,7 +29,7 @@ pub async fn nodes(page: Page) -> PageResult {
 pub fn survival(cluster: &v1::ClusterStatus, now: i64) -> Markup {
     let Some(survival) = &cluster.survival else { return html! {} };
     let body = html! {
-        @for sentence in survival.sentences() { p { (sentence) } }
+        @for sentence in cluster.survival_sentences() { p { (sentence) } }
         @if let Some(time) = survival.scrub_time { p.muted { "Oldest scrub: " (ui::ago(now, time.seconds)) } }
     };
     ui::card("Redundancy", body)

@@ -78,7 +78,11 @@ fn verdict(status: &SystemStatus) -> Markup {
         (has(AlertCode::NoQuorum), Tone::Bad, "The cluster is unavailable"),
         (has(AlertCode::RansomwareSuspected), Tone::Bad, "Ransomware is suspected"),
         (has(AlertCode::PoolUnwritable), Tone::Bad, "Files cannot be written"),
-        (has(AlertCode::DataUnreadable) || has(AlertCode::BlocksLost), Tone::Bad, "Some files cannot be read"),
+        (
+            [AlertCode::DataUnreadable, AlertCode::BlocksLost, AlertCode::FilesRestorable].into_iter().any(has),
+            Tone::Bad,
+            "Some files cannot be read",
+        ),
         (status.alerts.iter().any(v1::Alert::is_failure), Tone::Bad, "Attention is needed"),
         (has(AlertCode::StandbyTesting), Tone::Warn, "A test is running: its changes will be discarded"),
         (status.is_standby(), Tone::Info, "This cluster is a standby"),

@@ -57,8 +57,10 @@ const WAYS: &[(&[Action], Way)] = &[
     (&[A::RotateAuthority], call("Replace the certificate authority", "Cluster/RotateAuthority")),
 
     (&[A::ReplaceDisk], open("Replace the disk", "Nodes/ReplaceVolume", "/nodes/{node.id}?old={disk}#disks")),
+    (&[A::RefillDisk], open("Replace and refill the disk", super::heal::METHOD, "/nodes/{node.id}?old={disk}#disks")),
     (&[A::ReplaceDiskAcceptingLoss],
         open("Give up the disk", "Nodes/ReplaceVolume", "/nodes/{node.id}?old={disk}&lost=disk#disks")),
+    (&[A::HealFromSite], open("Bring the data back", super::heal::METHOD, super::heal::PATH)),
     (&[A::AddDisk], open("Add a disk", "Nodes/AddVolume", "/nodes/disks")),
     (&[A::ListDisks], open("Show the disks", "Cluster/Status", "/nodes")),
     (&[A::ReplaceADisk], open("Replace a disk", "Nodes/ReplaceVolume", "/nodes/disks")),

@@ -25,6 +25,8 @@ pub enum Command {
     },
     /// Joins the cluster that issued `token`.
     Join { token: String, labels: Labels, reply: Reply<v1::JoinClusterResponse> },
+    /// Continues a former installation from its disks.
+    Import { request: console::ImportRequest, reply: Reply<console::ImportOutcome> },
     /// Makes a directory a volume of this node.
     AddVolume { volume: NewVolume, reply: Reply<v1::AddVolumeResponse> },
 }

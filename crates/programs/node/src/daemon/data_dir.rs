@@ -9,6 +9,7 @@ use rustix::process::geteuid;
 use crate::{NodeError, Result};
 
 const KEYSTORE: &str = "keystore";
+const RAFT: &str = "raft";
 const TOKENS: &str = "tokens.toml";
 const CONSOLE_CERTIFICATE: &str = "console.pem";
 
@@ -59,7 +60,7 @@ impl DataDir {
         let lock = files.lock(&path.join("lock"))?;
         Ok(Self {
             path: path.to_owned(),
-            raft: path.join("raft"),
+            raft: path.join(RAFT),
             raft_marker: path.join("raft.marker"),
             force_marker: path.join("forced.marker"),
             discard_marker: path.join("discard.marker"),
@@ -81,9 +82,12 @@ impl DataDir {
     /// Makes the identity files in the data directory `path` agree with their second copies, and returns the bytes
     /// checked. Blocks.
     pub fn heal_identity_files(files: &Files, path: &Path) -> Result<u64, FileError> {
-        let names = [auth::IDENTITY_FILE, TOKENS, CONSOLE_CERTIFICATE].into_iter();
-        let single = names.map(|name| auth::heal_file(files, &path.join(name)));
-        single.chain([auth::heal_files_in(files, &path.join(KEYSTORE))]).sum()
+        // An identity file that is gone together with the log has been moved aside on purpose.
+        let heal_identity = if files.exists(&path.join(RAFT))? { auth::heal_required_file } else { auth::heal_file };
+        let optional = [TOKENS, CONSOLE_CERTIFICATE].map(|name| auth::heal_file(files, &path.join(name)));
+        let required =
+            [heal_identity(files, &path.join(auth::IDENTITY_FILE)), auth::heal_files_in(files, &path.join(KEYSTORE))];
+        optional.into_iter().chain(required).sum()
     }
 
     /// Returns the file in the data directory `path` that lists what `--repair` has lost.

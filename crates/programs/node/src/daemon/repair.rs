@@ -1,7 +1,7 @@
 //! The outcome of a restart that repairs damaged metadata (docs/protocols/storage-cluster.md#damaged-metadata).
 
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use runtime::Shutdown;
@@ -14,6 +14,8 @@ const RESTART_BACKOFF: Duration = Duration::from_secs(3600);
 pub struct RepairState {
     /// Cancelled to make the process restart for a repair.
     pub restart: Shutdown,
+    /// Whether that restart counts on a copy on the volumes. That may turn out to be damaged, so the state must then be kept.
+    pub relies_on_copy: Arc<AtomicBool>,
     /// Whether an earlier process wrote the metadata, which may therefore have been damaged since.
     pub is_resumed: AtomicBool,
     /// Whether this process was started for a repair, which then found no damage or could not use the intact copy.

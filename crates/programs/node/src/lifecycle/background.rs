@@ -8,6 +8,7 @@ use alerts::{AlertMonitor, disk_tasks};
 use backup::scheduler::Scheduler;
 use cluster::balance::{Backfiller, Balancer, Divider};
 use cluster::capacity::Sampler;
+use cluster::copies::{CopyAppointer, CopyKeeper};
 use cluster::defragment::{Defragmenter, Rewriter};
 use cluster::erasure::{Converter, ConverterContext};
 use cluster::gc::{FreedCollector, HoldMeter, OnceChecked, OrphanCollector};
@@ -31,6 +32,7 @@ use super::certificate::CertificateRenewer;
 use super::jobs;
 use super::member_keys::KeyRecorder;
 use super::previous::PreviousVolumes;
+use super::sealed_keystore::KeystoreSealer;
 use crate::backups::VerifiedBackups;
 use crate::config::pace::PaceReloader;
 use crate::daemon::{Daemon, DataDir, Member};
@@ -72,7 +74,14 @@ fn spawn_metadata_scrub(runner: &TaskRunner, daemon: &Daemon, member: &Member) {
     let is_new = !daemon.repair.is_resumed.load(Ordering::Relaxed);
     runner.spawn("metadata scrub", MetadataScrubber { scrub: scrub.clone(), is_new });
     let restart = daemon.repair.restart.clone();
-    runner.spawn("metadata repair", MetadataRestarter { scrub, restart, delay: daemon.repair.restart_delay() });
+    let restarter = MetadataRestarter {
+        scrub,
+        restart,
+        delay: daemon.repair.restart_delay(),
+        has_tried_copy: daemon.repair.state_damage.get().is_some(),
+        relies_on_copy: Arc::clone(&daemon.repair.relies_on_copy),
+    };
+    runner.spawn("metadata repair", restarter);
 }
 
 /// Starts the defragmenter, and returns the rewriter that it shares with the jobs.
@@ -116,6 +125,8 @@ fn spawn_control(runner: &TaskRunner, member: &Member) {
     runner.spawn("timekeeper", Timekeeper::new(state.clone(), survey.clone()));
     runner.spawn("clock monitor", ClockMonitor { state: state.clone(), tracker: Arc::clone(&member.reporter.clock) });
     runner.spawn("balancer", Balancer::new(state.clone(), survey.clone()));
+    runner.spawn("copy appointer", CopyAppointer::new(state.clone()));
+    runner.spawn("keystore sealer", KeystoreSealer::new(member));
     runner.spawn("backfill", Backfiller { state: state.clone() });
     runner.spawn("recall watcher", RecallWatcher::new(state.clone(), &member.platform.metrics));
     runner.spawn("lease revoker", Revoker::new(state.clone()));
@@ -193,7 +204,7 @@ fn spawn_storage(runner: &TaskRunner, member: &Member) {
     let locks = Arc::clone(&member.repair.removal_locks);
 
     let passes = runner.tasks.reporter(disk_tasks::ORPHAN_SCAN, runner.clock.clone());
-    let orphans = OrphanCollector::new(state(), member.survey.clone(), volumes(), locks, tick, metrics, passes);
+    let orphans = OrphanCollector::new(state(), member.mover(), volumes(), locks, tick, metrics, passes);
     runner.spawn("ticks", Ticker::new(state(), tick, orphans.quarantined()));
     runner.spawn("lock lease", LockLeaseMonitor::new(state()));
     runner.spawn("volume stamps", guard());
@@ -250,10 +261,24 @@ pub fn spawn_volume(member: &Member, volume: VolumeId) {
         losses: losses.clone(),
     };
     runner.spawn(&name("repair"), Repairer::new(repair, &runner.clock));
+    runner.spawn(&name("metadata copy"), copy_keeper(member, volume));
     runner.spawn(&name("reopen"), Reopener::new(volumes(), volume));
     let scrubber = Scrubber::new(volumes(), volume, member.pace.subscribe(), member.reporter.activity.clone());
     runner.spawn(&name("scrub"), scrubber);
     member.volume_tasks.lock().insert(volume, runner.tasks);
+}
+
+/// Returns what looks after the copy of the metadata on a volume.
+pub fn copy_keeper(member: &Member, volume: VolumeId) -> CopyKeeper {
+    let Member { state, volumes, identity, config, .. } = member;
+    CopyKeeper::new(
+        state.clone(),
+        member.files.revert_guard.clone(),
+        Arc::clone(volumes),
+        volume,
+        identity.cluster,
+        config.name.clone(),
+    )
 }
 
 fn spawn_backups(runner: &TaskRunner, daemon: &Daemon, member: &Arc<Member>, rewriter: Rewriter) {

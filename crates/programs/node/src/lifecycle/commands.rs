@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
-use super::{bootstrap, join, removal, volumes};
+use super::{bootstrap, import_disks, join, removal, volumes};
 use crate::Result;
 use crate::daemon::{Command, Daemon};
 
@@ -33,6 +33,9 @@ pub async fn serve(daemon: Arc<Daemon>, mut commands: mpsc::Receiver<Command>) {
             Command::Join { token, labels, reply } => {
                 drop(reply.send(Box::pin(join::join(&daemon, &token, labels)).await))
             }
+            Command::Import { request, reply } => {
+                drop(reply.send(Box::pin(import_disks::Offer::accept(&daemon, request)).await))
+            }
             Command::AddVolume { volume, reply } => drop(reply.send(Box::pin(volumes::add(&daemon, volume)).await)),
         }
     }
@@ -46,7 +49,7 @@ async fn follow_cluster(daemon: &Arc<Daemon>) -> Result<()> {
     }
     match registry.node(member.node()) {
         Some(node) if member.volumes.ids().iter().any(|volume| !node.volumes.contains(volume)) => {
-            volumes::close_retired(daemon, member).await
+            volumes::close_retired(daemon, member, None).await
         }
         _ => Ok(()),
     }

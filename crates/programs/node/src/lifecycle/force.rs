@@ -18,6 +18,7 @@ use namespace::View;
 use runtime::Clock;
 use types::{ClusterId, NodeId, Stored};
 
+use super::import_disks;
 use crate::daemon::{Daemon, DataDir};
 use crate::{NodeError, Result};
 
@@ -45,12 +46,13 @@ pub async fn apply(daemon: &Arc<Daemon>, node: NodeId, raft: &mut Stopped, peers
             }
             (true, false) => check(daemon, raft, peers).await?,
         }
-    } else if raft.is_incomplete() {
-        check_salvaged(daemon, raft.has_lost_state(), peers).await?;
     }
     let finding = finding(daemon, raft.is_forcing()).await?;
+    let register =
+        daemon.blocking(move |daemon| import_disks::register_new_key(&daemon.open_keystore()?, node)).await?;
     raft.force_new_group(|view| {
         let mut operations = continue_alone(view, node, finding)?;
+        operations.extend(register(view)?);
         operations.extend(view.sites()?.iter().map(UnfencedSite::mark));
         Ok::<_, ClusterError>(operations)
     })
@@ -61,7 +63,7 @@ pub async fn apply(daemon: &Arc<Daemon>, node: NodeId, raft: &mut Stopped, peers
     Ok(())
 }
 
-/// Returns the reason for the hold. `has_begun` says whether an earlier process has begun the change, as `--repair` does.
+/// Returns the reason for the hold. `has_begun` says whether an earlier process has begun the change, as a repair or an import does.
 async fn finding(daemon: &Arc<Daemon>, has_begun: bool) -> Result<Finding> {
     let name = &daemon.config.name;
     let report = DataDir::repair_report(&daemon.config.data_dir);
@@ -75,7 +77,7 @@ async fn finding(daemon: &Arc<Daemon>, has_begun: bool) -> Result<Finding> {
 async fn check(daemon: &Daemon, raft: &mut Stopped, peers: &Peers) -> Result<()> {
     if raft.has_lost_state() {
         let reason = "this node's metadata was damaged, and it has not fetched it again; choose another survivor, \
-                      or run holdfastd with --repair if none is intact";
+                      or import the disks of a node that has a copy with --import";
         return Err(NodeError::CannotForce { reason: reason.to_owned() });
     }
     if raft.is_only_voter().await? {
@@ -88,26 +90,6 @@ async fn check(daemon: &Daemon, raft: &mut Stopped, peers: &Peers) -> Result<()>
     let advice = "If `holdfast cluster status` shows no leader there and the other voters are lost for good, stop all \
                   nodes and try again";
     Err(NodeError::CannotForce { reason: format!("other nodes are running ({}). {advice}", running.join(", ")) })
-}
-
-/// Checks a node that `--repair` has prepared to leave the other voters, which that could not contact.
-async fn check_salvaged(daemon: &Daemon, has_lost_state: bool, peers: &Peers) -> Result<()> {
-    let pending = |reason: &str| Err(NodeError::RepairPending { reason: reason.to_owned() });
-    if has_lost_state {
-        return pending("the repair was interrupted, so repeat it");
-    }
-    if !daemon.force_new_cluster {
-        return pending("it must continue without the other voters, so stop them and add --force-new-cluster");
-    }
-    let running = running_nodes(peers, &daemon.config.network.advertise, &daemon.platform.clock).await;
-    if running.is_empty() {
-        return Ok(());
-    }
-    pending(&format!(
-        "other nodes are running ({}). If they have a leader, move {} aside and join them again. Otherwise stop them",
-        running.join(", "),
-        daemon.dir.path.display()
-    ))
 }
 
 /// Locks the former members out of the repositories that can be reached. [`SiteFencer`] retries the others.
@@ -131,6 +113,20 @@ pub async fn fence_sites(
         tracing::warn!(error, "the former members can still write to a site; retrying");
     }
     Ok(())
+}
+
+/// Waits for a while if [`SiteFencer`] has yet to adopt a repository, because that abandons the backups which have begun.
+#[runtime::boxed]
+pub async fn until_sites_are_adopted(state: &ReplicatedState, clock: &Clock) {
+    const WAIT: Duration = Duration::from_secs(10);
+    const POLL: Duration = Duration::from_millis(100);
+    let adopted = async {
+        while state.read_local(|view| view.records::<UnfencedSite>()).await.is_ok_and(|sites| !sites.is_empty()) {
+            clock.sleep(POLL).await;
+        }
+    };
+    // A site that is unreachable must not hold up the backups to the others.
+    let _may_be_late = clock.timeout(WAIT, adopted).await;
 }
 
 /// The task that adopts the backup repositories of a forced cluster.

@@ -19,9 +19,11 @@ use tiering::jobs::{Recall, Tier};
 use types::{Incarnation, Operation, Outcome, Principal, Registration};
 use wire::JobName;
 
-use super::force::SiteFencer;
+use super::force::{SiteFencer, until_sites_are_adopted};
 use crate::backups::{BackupHost, BackupServices};
 use crate::daemon::Member;
+use crate::heal::Heal;
+use crate::lost_files::SiteSearcher;
 
 const RANSOMWARE_INTERVAL: Duration = Duration::from_secs(3);
 const REGISTER_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -59,7 +61,11 @@ pub async fn launch(member: Arc<Member>, scratch_dir: PathBuf, service: WorkServ
                 let Err(error) = checked else {
                     let runner = start(&member, incarnation, restorer, scratch_dir, &service, rewriter);
                     // Nor before a promotion has been noticed, which may not have fenced that site.
-                    if shutdown.unless_cancelled(state.owner_checked.cancelled()).await.is_some() {
+                    let is_owner = async {
+                        state.owner_checked.cancelled().await;
+                        until_sites_are_adopted(state, &platform.clock).await;
+                    };
+                    if shutdown.unless_cancelled(is_owner).await.is_some() {
                         runner.spawn(background.child("backup"));
                     }
                     return;
@@ -76,7 +82,7 @@ pub async fn launch(member: Arc<Member>, scratch_dir: PathBuf, service: WorkServ
 
 /// Starts everything but the backup runner, which it returns.
 fn start(
-    member: &Member,
+    member: &Arc<Member>,
     incarnation: Incarnation,
     restorer: Restorer,
     dir: PathBuf,
@@ -85,7 +91,7 @@ fn start(
 ) -> Runner {
     tracing::info!(%incarnation, "registered incarnation");
     member.peers.processes.set_incarnation(incarnation);
-    let Member { config, platform, background, .. } = member;
+    let Member { config, platform, background, .. } = &**member;
     let host = Arc::new(BackupHost {
         state: member.state.clone(),
         peers: member.peers.clone(),
@@ -118,6 +124,7 @@ fn start(
     let names = [JobName::BACKUP, JobName::RESTORE, Prune::NAME, Verify::NAME].into();
     let jobs = JobKinds { runner: restorer.register(runner.job_runner()), names }
         .register::<Rebuild>(rebuilder.clone())
+        .register::<Heal>(Arc::clone(member))
         .register::<Move>(Mover { maintainer: runner.maintainer(), keystore: member.keystore.clone() })
         .register::<Tier>(tiering.clone())
         .register::<Recall>(tiering)
@@ -129,10 +136,17 @@ fn start(
         .register::<Rollback>(member.snapshot_restorer())
         .register::<SnapshotRestore>(member.snapshot_restorer());
     let incidents = runner.incidents();
-    let services = BackupServices { maintainer: runner.maintainer(), rebuilder, incidents, job_kinds: jobs.names };
+    let services = BackupServices {
+        maintainer: runner.maintainer(),
+        rebuilder,
+        heal_kits: job::Secrets::default(),
+        incidents,
+        job_kinds: jobs.names,
+    };
     member.backups.get_or_init(|| services);
     jobs.runner.spawn(background);
     spawn_site_fencer(&tasks, member, &runner);
+    tasks.spawn("restorable files", SiteSearcher(Arc::clone(member)));
     runner.maintainer().watch_owners(&tasks, member.state.owner_checked.clone());
     runner
 }

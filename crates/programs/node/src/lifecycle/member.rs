@@ -6,7 +6,7 @@ use std::time::Duration;
 use accounts::{AccountContext, Passwords};
 use alerts::Alerts;
 use auth::{Acquaintances, Identity, Keystore, TokenStore};
-use blockstore::volumes::Volumes;
+use blockstore::volumes::{Volumes, metadata_dir};
 use cluster::data::{Acknowledgements, BlockReader, BlockWriter, Uploads};
 use cluster::maintenance::{MetadataSpace, SpaceMeter, StateSamples};
 use cluster::membership::RevocationSync;
@@ -62,7 +62,7 @@ pub async fn open(daemon: &Arc<Daemon>, identity: Identity, volumes: Volumes) ->
     let volumes = Arc::new(volumes);
     let (keys, peers) = connect(daemon, &identity).await?;
     let clock_tracker = Arc::new(daemon.blocking(open_clock_tracker).await);
-    let state = start_raft(daemon, node, &peers).await?;
+    let state = start_raft(daemon, node, &peers, &volumes).await?;
     let revocations = RevocationSync::load(state.clone()).await?;
 
     let background = tasks.child("background");
@@ -73,6 +73,7 @@ pub async fn open(daemon: &Arc<Daemon>, identity: Identity, volumes: Volumes) ->
     let reporter = Arc::new(NodeReporter {
         credentials: keys.pki.credentials.subscribe(),
         expiring_certificates: daemon.certificates.expiry_check(),
+        consensus: state.consensus.clone(),
         data_dir: config.data_dir.clone(),
         devices: cluster::device::DeviceCache::default(),
         metadata_space: MetadataSpace::new(files.clone(), config.data_dir.clone(), reserve, metrics),
@@ -256,15 +257,17 @@ fn assemble(daemon: &Arc<Daemon>, started: Started) -> Member {
     }
 }
 
-async fn start_raft(daemon: &Arc<Daemon>, node: NodeId, peers: &Peers) -> Result<ReplicatedState> {
+async fn start_raft(daemon: &Arc<Daemon>, node: NodeId, peers: &Peers, volumes: &Volumes) -> Result<ReplicatedState> {
     let Platform { tasks, clock, files, metrics, .. } = daemon.platform.clone();
     let transport = Arc::new(peers.clone());
     let context = Context { tasks, clock: clock.clone(), files, metrics, transport };
-    Box::pin(repair::before_resuming(daemon, node, &context)).await?;
+    let copies = volumes.dirs().iter().map(|(_, dir)| metadata_dir(dir)).collect();
+    let options = Options { copies, ..raft_options(&daemon.config, &daemon.dir, node) };
+    Box::pin(repair::before_resuming(daemon, &options, &context)).await?;
     let state_damage = daemon.repair.state_damage.get().cloned();
     let cache_bytes = daemon.config.metadata.cache_bytes(&daemon.platform.files);
     tracing::info!(mib = cache_bytes >> 20, "sized the metadata cache");
-    let options = Options { cache_bytes, state_damage, ..raft_options(&daemon.config, &daemon.dir, node) };
+    let options = Options { cache_bytes, state_damage, ..options };
     let mut raft = Stopped::open(options, context).await?;
     format_level::check_state(&raft.view()?, crate::format_level())?;
     peers.registry.load(&raft.view()?)?;

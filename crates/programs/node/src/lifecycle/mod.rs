@@ -8,6 +8,7 @@ mod conversion;
 mod file_access;
 mod first_start;
 mod force;
+mod import_disks;
 mod jobs;
 mod join;
 mod member;
@@ -16,8 +17,10 @@ mod polling;
 mod previous;
 mod removal;
 pub mod repair;
+mod sealed_keystore;
 mod shutdown;
 mod startup;
 mod volumes;
 
+pub use force::until_sites_are_adopted;
 pub use startup::{run, run_embedded};

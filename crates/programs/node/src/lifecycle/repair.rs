@@ -14,10 +14,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use auth::{IdentityFile, MembershipState};
+use blockstore::volumes::metadata_dir;
 use cluster::ClusterError;
-use consensus::{ConsensusError, Context, DamagedState, Healing, Salvage};
+use consensus::{ConsensusError, Context, DamagedState, Healing, LossyRepair, Options};
 use runtime::Files;
-use types::NodeId;
 
 use super::member::raft_options;
 use crate::config::Config;
@@ -51,7 +51,7 @@ pub fn heal_identity_files(daemon: &Daemon) {
 }
 
 /// Repairs the log and the state if the process was restarted for that.
-pub async fn before_resuming(daemon: &Arc<Daemon>, node: NodeId, context: &Context) -> Result<()> {
+pub async fn before_resuming(daemon: &Arc<Daemon>, options: &Options, context: &Context) -> Result<()> {
     let repair = &daemon.repair;
     if !repair.is_resumed.load(Ordering::Relaxed) {
         return Ok(());
@@ -60,12 +60,15 @@ pub async fn before_resuming(daemon: &Arc<Daemon>, node: NodeId, context: &Conte
     if !is_restarted() {
         return Ok(());
     }
-    let options = move |daemon: &Daemon| raft_options(&daemon.config, &daemon.dir, node);
-    let healed = daemon.blocking(move |daemon| consensus::heal(&options(daemon), &daemon.platform.files, state)).await;
-    if matches!(healed, Err(ConsensusError::NeedsRepair { .. }))
-        && consensus::fetch_state(options(daemon), context.clone()).await?
-    {
-        return Ok(());
+    let own = options.clone();
+    let healed = daemon.blocking(move |daemon| consensus::heal(&own, &daemon.platform.files, state)).await;
+    if let Err(ConsensusError::NeedsRepair { is_log_intact, .. }) = healed {
+        let own = options.clone();
+        if consensus::fetch_state(options.clone(), context.clone()).await?
+            || (!is_log_intact && daemon.blocking(move |daemon| continue_from_copy(daemon, &own)).await?)
+        {
+            return Ok(());
+        }
     }
     match healed {
         Ok(Healing::Done) => {}
@@ -85,9 +88,31 @@ pub async fn before_resuming(daemon: &Arc<Daemon>, node: NodeId, context: &Conte
     Ok(())
 }
 
-/// Lets the next process give up the state, if this one has found an intact source or has failed to run on the state.
+/// Repairs a lone node whose log has lost its end, and returns whether it could. The start then forces a new cluster, whose hold names
+/// the report. Blocks the calling thread.
+fn continue_from_copy(daemon: &Daemon, options: &Options) -> Result<bool> {
+    let files = &daemon.platform.files;
+    let prepared = match LossyRepair::prepare(options, files) {
+        Ok(prepared) if prepared.has_copy && !prepared.is_outdated && prepared.learners().is_empty() => prepared,
+        Ok(_) | Err(ConsensusError::RepairRefused { .. } | ConsensusError::BeyondRepair { .. }) => return Ok(false),
+        Err(error) => return Err(error.into()),
+    };
+    let LossyRepair { damage, losses, kept_in, .. } = &prepared;
+    let report = format!(
+        "Damage: {damage}\nThe damaged files are kept in {}.\nThe node has continued with the help of the copy on its volumes, which \
+         is normally seconds behind. Lost, if there were any:\n{}\n",
+        kept_in.display(),
+        losses.join("\n")
+    );
+    files.write_atomic(&DataDir::repair_report(&daemon.dir.path), report.as_bytes(), 0o600)?;
+    tracing::error!(damage, "the metadata is damaged; continuing without the last seconds");
+    Ok(prepared.commit().map(|()| true)?)
+}
+
+/// Lets the next process give up the state, if this one has found an intact source on another node, or has failed to run on the state.
 pub async fn before_restarting(daemon: &Arc<Daemon>) -> Result<()> {
-    if daemon.repair.restart.is_cancelled() || is_postponed(daemon) {
+    let has_source = daemon.repair.restart.is_cancelled() && !daemon.repair.relies_on_copy.load(Ordering::Relaxed);
+    if has_source || (is_postponed(daemon) && !daemon.repair.restart.is_cancelled()) {
         daemon.blocking(|daemon| daemon.platform.files.write_atomic(&daemon.dir.discard_marker, b"", 0o600)).await?;
     }
     Ok(())
@@ -158,7 +183,7 @@ fn not_a_member(data_dir: &Path) -> NodeError {
 ///
 /// # Errors
 /// The node is running, needs no such repair, or cannot be repaired. Nothing has been removed then.
-pub fn salvage(files: &Files, config: &Config, accepts_loss: bool) -> Result<()> {
+pub fn run(files: &Files, config: &Config, accepts_loss: bool) -> Result<()> {
     let path = &config.data_dir;
     require_node(path)?;
     let dir = DataDir::open(files, path)?;
@@ -170,8 +195,9 @@ pub fn salvage(files: &Files, config: &Config, accepts_loss: bool) -> Result<()>
         let reason = "the metadata has not been converted yet, so repair it with release 0.4.0".to_owned();
         return Err(NodeError::CannotRepair { reason });
     }
-    let prepared =
-        Salvage::prepare(&raft_options(config, &dir, identity.node), files).map_err(|error| explain(error, path))?;
+    let copies = identity.locate_volumes(&config.volumes).0.iter().map(|volume| metadata_dir(volume)).collect();
+    let options = Options { copies, ..raft_options(config, &dir, identity.node) };
+    let prepared = LossyRepair::prepare(&options, files).map_err(|error| explain(error, path))?;
     if !accepts_loss {
         refuse_avoidable_loss(&prepared)?;
     }
@@ -184,10 +210,14 @@ pub fn salvage(files: &Files, config: &Config, accepts_loss: bool) -> Result<()>
     Ok(())
 }
 
-/// Refuses to give up what a node without a vote may still have.
-fn refuse_avoidable_loss(salvage: &Salvage) -> Result<()> {
-    let learners = salvage.learners();
-    if salvage.losses.is_empty() || learners.is_empty() {
+/// Refuses to give up what a backup, or a node without a vote, may still have.
+fn refuse_avoidable_loss(repair: &LossyRepair) -> Result<()> {
+    if repair.is_outdated {
+        let reason = "what is intact is out of date, and the backup may be newer. To continue from it regardless, add --accept-loss";
+        return Err(NodeError::CannotRepair { reason: reason.to_owned() });
+    }
+    let learners = repair.learners();
+    if repair.losses.is_empty() || learners.is_empty() {
         return Ok(());
     }
     let reason = format!(
@@ -200,7 +230,8 @@ fn refuse_avoidable_loss(salvage: &Salvage) -> Result<()> {
 
 fn recovery_steps(data_dir: &Path) -> String {
     format!(
-        "To recover from the backups, move {} aside, keep the volumes, and create a new cluster on them.\n\
+        "If a data disk is not mounted, mount it and try again, because it may have a copy of the metadata.\n\
+         To recover from the backups, move {} aside, keep the volumes, and create a new cluster on them.\n\
          The recovery reuses their blocks:{RECOVERY_COMMANDS}",
         data_dir.display()
     )
@@ -208,10 +239,8 @@ fn recovery_steps(data_dir: &Path) -> String {
 
 /// Prints what remains to be done if the metadata is beyond repair.
 fn explain(error: ConsensusError, data_dir: &Path) -> NodeError {
-    if let ConsensusError::BeyondRepair { losses, .. } = &error {
-        let steps = recovery_steps(data_dir);
-        let lines = losses.iter().chain([&steps]).map(String::as_str);
-        lines.for_each(|line| crate::print_line(std::io::stdout(), line));
+    if matches!(error, ConsensusError::BeyondRepair { .. }) {
+        crate::print_line(std::io::stdout(), &recovery_steps(data_dir));
     }
     match error {
         ConsensusError::RepairRefused { reason } => NodeError::CannotRepair { reason: reason.to_owned() },
@@ -219,21 +248,16 @@ fn explain(error: ConsensusError, data_dir: &Path) -> NodeError {
     }
 }
 
-fn report(salvage: &Salvage, dir: &DataDir) -> String {
-    let found = format!("Damage: {}\nThe damaged files are kept in {}.", salvage.damage, salvage.kept_in.display());
-    if salvage.losses.is_empty() {
+fn report(repair: &LossyRepair, dir: &DataDir) -> String {
+    let found = format!("Damage: {}\nThe damaged files are kept in {}.", repair.damage, repair.kept_in.display());
+    if repair.losses.is_empty() {
         return format!("{found}\nNothing was lost. Start the node as usual.");
     }
-    let start = if salvage.has_peers() {
-        "Stop all other nodes, and start this one with --force-new-cluster"
-    } else {
-        "Start the node as usual"
-    };
     format!(
-        "{found}\nLost:\n{}\n{start}. It ends all sessions, and any other node must join again.\n\
+        "{found}\nLost:\n{}\nStart the node as usual. It ends all sessions, and any other node must join again.\n\
          The blocks of lost files are kept until you release them: see `holdfast cluster holds`.\n\
          This report is in {}.\n{}",
-        salvage.losses.join("\n"),
+        repair.losses.join("\n"),
         DataDir::repair_report(&dir.path).display(),
         recovery_steps(&dir.path)
     )

@@ -15,9 +15,11 @@
 
 use std::time::Duration;
 
+use control::Task as _;
 use runtime::Clock;
 use tokio::time::Instant;
 
+use super::sealed_keystore::KeystoreSealer;
 use crate::daemon::{Daemon, Member};
 use crate::{NodeError, Result};
 
@@ -64,6 +66,7 @@ pub async fn run(daemon: &Daemon) -> Result<()> {
     if let Some(member) = &member {
         flush_observations(daemon, member).await;
         stamp_volumes(member, &progress).await;
+        seal_keystore(member, &progress).await;
         transfer_leadership(member, &progress).await;
         progress.record(member.background.close(progress.at_most(BACKGROUND_TIMEOUT)).await);
     }
@@ -104,6 +107,15 @@ async fn stamp_volumes(member: &Member, progress: &Progress) {
     let stamped = progress.clock.timeout(progress.at_most(STAMP_TIMEOUT), member.files.revert_guard.stamp()).await;
     if !matches!(stamped, Ok(Ok(()))) {
         tracing::info!("the volumes may lack a stamp for the latest changes");
+    }
+}
+
+/// Lets an import find the secrets that have changed in the last second.
+async fn seal_keystore(member: &Member, progress: &Progress) {
+    let mut sealer = KeystoreSealer::new(member);
+    let sealed = progress.clock.timeout(progress.at_most(STAMP_TIMEOUT), Box::pin(sealer.step(&progress.clock))).await;
+    if !matches!(sealed, Ok(Ok(_))) {
+        tracing::info!("the volumes may lack the latest secrets");
     }
 }
 

@@ -14,8 +14,10 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 use wire::ErrorCode;
 
-use super::{commands, conversion, file_access, first_start, member, polling, removal, repair, shutdown, volumes};
-use crate::cli::{Arguments, FirstStart};
+use super::{
+    commands, conversion, file_access, first_start, import_disks, member, polling, removal, repair, shutdown, volumes,
+};
+use crate::cli::Arguments;
 use crate::config::{Config, Instance};
 use crate::daemon::{COMMAND_QUEUE, Command, Daemon, DataDir, Platform};
 use crate::rpc;
@@ -45,7 +47,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     runtime::telemetry::init(&config.telemetry())?;
     raise_open_file_limit(&config);
     if arguments.repair {
-        return repair::salvage(&platform.files, &config, arguments.accept_loss);
+        return repair::run(&platform.files, &config, arguments.accept_loss);
     }
     let confinement = config.confinement.clone();
     runtime::net::restrict_resolution(move |address| confinement.allows(address));
@@ -66,7 +68,7 @@ pub async fn run_embedded(arguments: &Arguments, stop: Shutdown) -> Result<()> {
     let platform = Platform::real();
     let config = arguments.overrides.load(&platform.files, arguments.config.as_deref(), None)?;
     if arguments.repair {
-        return repair::salvage(&platform.files, &config, arguments.accept_loss);
+        return repair::run(&platform.files, &config, arguments.accept_loss);
     }
     Box::pin(serve(platform, config, arguments, None, Some(stop))).await
 }
@@ -104,7 +106,7 @@ async fn serve(
     daemon.listeners.spawn("admin", OnError::Exit, serving);
     daemon.listeners.spawn("certificates", OnError::Exit, reload_certificates(Arc::clone(&daemon), hangups));
     let result = tokio::select! {
-        result = Box::pin(start_and_wait(&daemon, receiver, &arguments.first_start, instance)) => result,
+        result = Box::pin(start_and_wait(&daemon, receiver, arguments, instance)) => result,
         () = daemon.repair.restart.cancelled() => Err(NodeError::RestartForRepair),
         eviction = evicted(&daemon) => {
             tracing::error!("{eviction}");
@@ -159,15 +161,22 @@ async fn evicted(daemon: &Daemon) -> Eviction {
 async fn start_and_wait(
     daemon: &Arc<Daemon>,
     receiver: mpsc::Receiver<Command>,
-    first: &FirstStart,
+    arguments: &Arguments,
     instance: Option<u16>,
 ) -> Result<()> {
+    let first = &arguments.first_start;
+    daemon.blocking(repair::heal_identity_files).await;
+    if let Some(import) = arguments.import() {
+        Box::pin(import_disks::run(daemon, &import)).await?;
+        if import.dry_run {
+            return Ok(());
+        }
+    }
     // A node that has only a configuration file writes nothing outside the directories in it.
     let is_recorded = instance.is_some() || first.is_requested();
     if is_recorded {
         daemon.blocking(move |daemon| first_start::record(daemon, instance)).await;
     }
-    daemon.blocking(repair::heal_identity_files).await;
     crate::metrics::start(daemon).await?;
     serve_console(daemon).await?;
     file_access::start(daemon).await?;
@@ -208,6 +217,7 @@ async fn serve_console(daemon: &Arc<Daemon>) -> Result<()> {
         auditor: Arc::clone(&daemon.observations) as _,
         has_billing: Arc::new(move || owner.member().is_ok_and(|member| member.has_billing())),
         passwords: Arc::new(crate::sign_in::SignIn(Arc::clone(daemon) as _)),
+        importer: Arc::new(import_disks::Offer(Arc::clone(daemon))),
         clock,
         seed,
         files,
@@ -219,7 +229,7 @@ async fn serve_console(daemon: &Arc<Daemon>) -> Result<()> {
 }
 
 /// Resumes membership. Returns false if the node has never completed a bootstrap or a join.
-async fn resume_membership(daemon: &Arc<Daemon>) -> Result<bool> {
+pub(super) async fn resume_membership(daemon: &Arc<Daemon>) -> Result<bool> {
     let found = daemon.blocking(|daemon| daemon.identity_file().read()).await?;
     if daemon.force_new_cluster && found.as_ref().is_none_or(|identity| identity.state != MembershipState::Member) {
         return Err(NodeError::CannotForce { reason: "this node is not a member of a cluster".to_owned() });

@@ -9,14 +9,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use auth::{AddedVolume, Identity};
+use blockstore::Selection;
 use blockstore::volumes::{Claim, Claimed, Opener, Volumes};
 use cluster::ClusterError;
 use cluster::device::Device;
 use cluster::membership::{NodeStates, TakeBack};
 use control::By;
+use namespace::{StoreError, View};
 use runtime::blocking;
 use types::problem::Remedy;
-use types::{Action, DiskClass, ErrorKind, Operation, Principal, Registration, VolumeId, WritePriority};
+use types::{Action, BlockId, DiskClass, ErrorKind, Operation, Principal, Registration, VolumeId, WritePriority};
 use wire::{ErrorCode, Failure, v1};
 
 use super::background;
@@ -46,7 +48,7 @@ pub async fn open(daemon: &Arc<Daemon>, identity: &mut Identity) -> Result<Volum
 pub async fn add(daemon: &Arc<Daemon>, new: NewVolume) -> Result<v1::AddVolumeResponse> {
     let member = daemon.member().map_err(ClusterError::from)?;
     // The directory may be that of a volume that has just been retired.
-    close_retired(daemon, member).await?;
+    close_retired(daemon, member, Some(&new.dir)).await?;
     let occupant = member.volumes.dirs().into_iter().find(|(_, dir)| *dir == new.dir).map(|(id, _)| id);
     let resumed = Box::pin(resume_take_back(member, occupant)).await?;
     let may_exist = new.class.is_some() || new.needed_bytes.is_some();
@@ -75,8 +77,12 @@ async fn create(daemon: &Arc<Daemon>, member: &Arc<Member>, new: NewVolume) -> R
     let id = volumes.ids().first().copied().expect("one volume is opened for each directory");
     let take_back =
         TakeBack { state: &member.state, survey: &member.survey, volumes: vec![id], unlabelled, has_blocks };
+    let node = member.node();
+    // An import may have gone on without one of the node's own disks.
+    let is_own = member.state.read(move |view| view.node(node)).await.is_ok_and(|node| node.volumes.contains(&id))
+        && !member.volumes.ids().contains(&id);
     // Admitted before the volume is attached, so that garbage collection keeps its stray replicas from the start.
-    if let Err(error) = Box::pin(take_back.admit_to_member(member.node())).await {
+    if !is_own && let Err(error) = Box::pin(take_back.admit_to_member(node)).await {
         volumes.close().await;
         return Err(error.into());
     }
@@ -85,9 +91,11 @@ async fn create(daemon: &Arc<Daemon>, member: &Arc<Member>, new: NewVolume) -> R
     daemon.blocking(move |daemon| update_identity(daemon, |identity| identity.added.push(volume))).await?;
     background::spawn_volume(member, id);
     record_class(member, id, &new).await?;
-    let register = Registration::AddVolume { node: member.node(), volume: id };
-    member.state.propose_for(new.principal, Operation::Register(register)).await?;
-    Box::pin(take_back.complete(member.node())).await?;
+    if !is_own {
+        let register = Registration::AddVolume { node, volume: id };
+        member.state.propose_for(new.principal, Operation::Register(register)).await?;
+        Box::pin(take_back.complete(node)).await?;
+    }
     tracing::info!(volume = %id, "added volume");
     Ok(id)
 }
@@ -185,17 +193,51 @@ async fn check_directory(daemon: &Daemon, member: &Member, new: &NewVolume) -> R
     access.map_err(|error| refuse(&format!("the user who runs holdfastd cannot write to it: {error}")))
 }
 
-/// Closes the volumes that are not registered.
+/// Closes the volumes that are not registered, once no client needs them. The one in the directory `wanted` is closed at once.
 ///
 /// # Errors
 /// There is no leader, or the identity file cannot be written.
-pub async fn close_retired(daemon: &Arc<Daemon>, member: &Member) -> Result<()> {
+pub async fn close_retired(daemon: &Arc<Daemon>, member: &Member, wanted: Option<&Path>) -> Result<()> {
     let node = member.node();
     let registered = member.state.read(move |view| view.node(node)).await?.volumes;
     for (volume, dir) in member.volumes.dirs().into_iter().filter(|(volume, _)| !registered.contains(volume)) {
-        forget(daemon, member, volume, dir).await?;
+        if wanted == Some(&dir) || !Box::pin(has_unpublished_blocks(member, volume)).await? {
+            forget(daemon, member, volume, dir).await?;
+        }
     }
     Ok(())
+}
+
+/// Returns whether a working volume has a block that its client may still publish. Moves copy only published blocks, so the client
+/// will read this one back, and store it again.
+async fn has_unpublished_blocks(member: &Member, volume: VolumeId) -> Result<bool> {
+    const PAGE: usize = 1000;
+    for session in member.state.read(|view| view.find_sessions(|_| true)).await? {
+        let [first, last] = [session.block_mark, u64::MAX].map(|sequence| BlockId { session: session.id, sequence });
+        let mut after = None;
+        loop {
+            let Ok(page) = member.volumes.select(volume, Selection::Range(first..=last), after, PAGE).await else {
+                return Ok(false);
+            };
+            after = page.get(PAGE - 1).copied();
+            if !page.is_empty() && member.state.read_local(move |view| any_unpublished(&view, &page)).await? {
+                return Ok(true);
+            }
+            if after.is_none() {
+                break;
+            }
+        }
+    }
+    Ok(false)
+}
+
+fn any_unpublished(view: &View, blocks: &[BlockId]) -> Result<bool, StoreError> {
+    for &block in blocks {
+        if view.may_be_published(block)? && !view.is_id_in_use(block)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Removes a volume from the identity file, stops its tasks and closes it.
@@ -203,6 +245,9 @@ async fn forget(daemon: &Arc<Daemon>, member: &Member, volume: VolumeId, dir: Pa
     tracing::info!(%volume, dir = %dir.display(), "closing retired volume");
     daemon.blocking(move |daemon| update_identity(daemon, |identity| identity.retire(volume, &dir))).await?;
     member.volume_tasks.lock().remove(&volume).into_iter().for_each(|tasks| tasks.shutdown().cancel());
+    if let Err(error) = background::copy_keeper(member, volume).discard().await {
+        tracing::info!(%volume, %error, "a retired volume may still have a copy of the metadata");
+    }
     member.volumes.detach(volume).await;
     Ok(())
 }

@@ -134,6 +134,9 @@ impl Maintainer {
         }
         lock.forget_failed_jobs().await?;
         SavedReplacement::discard(lock.session.state(), record.id, lock.writer()).await?;
+        // An import of a copy that lacked these records, or the removal of a tiered file, could refer to the objects.
+        lock.session.view().await?;
+        self.context.state.until_copied().await;
         lock.session.check_owner().await?;
         lock.state().await?;
         let unused = unused.into_keys().collect();

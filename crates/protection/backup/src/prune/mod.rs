@@ -371,7 +371,14 @@ async fn sweep(session: &ClaimedSite, grace: Duration, dry_run: bool) -> Result<
     // An adoption that is under way builds on runs that this cluster may since have released.
     session.check_owner().await?;
     let now = session.view().await?.time_excluding_jumps(grace);
-    Ok(session.repository().list().await?.sweep(SweepOptions { grace, now, dry_run }).await?)
+    let repository = session.repository();
+    let listing = repository.list().await?;
+    if !dry_run {
+        // An import of a copy that lacked the commits in this listing could refer to tiered blocks that they have released.
+        session.view().await?;
+        session.maintainer.context.state.until_copied().await;
+    }
+    Ok(listing.sweep(SweepOptions { grace, now, dry_run }).await?)
 }
 
 impl Edit {

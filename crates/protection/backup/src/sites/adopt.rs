@@ -175,6 +175,15 @@ impl SiteAdmin {
         Ok(self.maintainer.commit_adoption(record.id, true).await?)
     }
 
+    /// Gives the nodes the keys of a site that the cluster owns, if this one lacks them, as after an import without the kit. The
+    /// caller has compared them with the site's fingerprint.
+    pub async fn restore_keys(&self, record: &Site, keys: &WriterKeys) -> Result<()> {
+        if !record.awaits_adoption() && self.repositories().keys(record).await.is_err() {
+            self.distribute(record, keys, &Credentials::default()).await?;
+        }
+        Ok(())
+    }
+
     /// Adopts the repository of a site that a recovery has registered, that another cluster has adopted since, or that is
     /// newer than this cluster. The caller has recorded that in the audit log. For a site that awaits adoption, `record` may
     /// have another URL and other settings than the saved ones.

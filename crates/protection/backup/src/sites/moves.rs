@@ -127,7 +127,7 @@ impl JobKind for Move {
     }
 
     /// A move that is refused has changed nothing, and one that is not has its own alerts.
-    fn is_dry_run(&self) -> bool {
+    fn is_quiet(&self) -> bool {
         true
     }
 

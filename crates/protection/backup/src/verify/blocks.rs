@@ -5,13 +5,14 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use namespace::{StoreError, View};
+use repo::{Inventory, RecoveryKit, Repository, Unlock};
 use tokio::sync::mpsc;
-use types::{BlockLocation, Digest, ErrorKind, Extent, FileKind, Lin, SiteId};
+use types::{BlockLocation, Digest, ErrorKind, Extent, FileKind, Lin, Site, SiteId};
 use wire::v1;
 
 use crate::plan::{Descent, Item, Piece, Pieces, Result, Visit, path_of, walk};
 use crate::sites::maintenance;
-use crate::{BackupContext, Maintainer, PlanError};
+use crate::{Activity, BackupContext, Maintainer, PlanError};
 
 /// Concurrent block reads. Few, because clients use the same disks.
 const READS_MAX: usize = 4;
@@ -49,27 +50,10 @@ async fn lost_block(context: &BackupContext, view: View, lin: Lin, extent: Exten
         return Ok(None);
     }
     let describe = move || -> Result<_> {
-        let extent = extent_to_heal(&view, lin, extent)?;
+        let extent = view.extent_to_heal(lin, extent)?;
         Ok(Some(v1::LostBlock { path: path_of(&view, lin)?.into(), extent: Some(extent.into()) }))
     };
     runtime::blocking(describe).await
-}
-
-/// Returns the extent with which a client restores a lost block of the file `lin`. A block that has been given up is in no
-/// placement group, so its extent names one of the pool that the placement rules demand. Blocks.
-///
-/// # Errors
-/// The state cannot be read.
-pub fn extent_to_heal(view: &View, lin: Lin, mut extent: Extent) -> Result<Extent, StoreError> {
-    // Caching the digest saves a search when the block is restored.
-    view.cache_digest(&extent)?;
-    if view.block_location(extent.block)? == Some(BlockLocation::Lost) {
-        let pool = view.pool_for_block(lin, extent.block)?;
-        if let Some(group) = view.placement_groups()?.into_iter().find(|group| group.pool == pool) {
-            extent.pg = group.id;
-        }
-    }
-    Ok(extent)
 }
 
 /// Returns whether a block must be read to tell if it is lost. Blocks.
@@ -105,6 +89,16 @@ pub fn encode_block(extent: &Extent, plain: &[u8]) -> Option<Bytes> {
 }
 
 impl Maintainer {
+    /// Returns the inventory of a site's newest commit, which can decrypt its blocks.
+    ///
+    /// # Errors
+    /// The site cannot be read, or the kit is not its own.
+    pub async fn unlock_inventory(&self, record: &Site, kit: RecoveryKit) -> maintenance::Result<Inventory> {
+        let context = self.context.clone().doing(Activity::Restore);
+        let site = context.repositories(&self.options).open_site(record).await?;
+        Ok(Inventory::of(&Repository::open_head(&site, Unlock::Kit(kit)).await?))
+    }
+
     /// Returns those of the blocks that a site's repository lists in an object which is not known to be damaged.
     ///
     /// # Errors

@@ -221,6 +221,7 @@ const RULES: &[Rule] = &[
     rule("/holdfast.v1.Verification/DescribePath", Access::Viewer),
     rule("/holdfast.v1.Verification/FindLostBlocks", Access::Admin),
     rule("/holdfast.v1.Verification/RestoreBlock", Access::Admin),
+    rule("/holdfast.v1.Verification/Heal", Access::Admin),
     rule("/holdfast.v1.Verification/ListLostFiles", Access::Admin),
     rule("/holdfast.v1.Verification/AcceptLoss", Access::Admin),
     rule("/holdfast.v1.Tiering/PrepareKey", Access::Admin),

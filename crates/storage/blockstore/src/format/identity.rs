@@ -43,6 +43,11 @@ pub(crate) fn exists(files: &Files, dir: &Path) -> Result<bool, FileError> {
     files.exists(&dir.join(FILE_NAME))
 }
 
+/// Returns the ID of the volume in `dir`, if it has one.
+pub(crate) fn find(files: &Files, dir: &Path) -> Result<Option<VolumeId>> {
+    exists(files, dir)?.then(|| read(files, &dir.join(FILE_NAME))).transpose()
+}
+
 /// Returns whether `dir` has the intact identity file of this volume.
 pub(crate) fn is_in(files: &Files, dir: &Path, volume: VolumeId) -> bool {
     read(files, &dir.join(FILE_NAME)).is_ok_and(|found| found == volume)

@@ -124,7 +124,8 @@ impl Opener {
 }
 
 async fn content(store: BlockStore) -> Result<Content, BlockStoreError> {
-    if store.usage().await?.blocks == 0 {
+    // The metadata has all names, and the content of small files.
+    if store.usage().await?.blocks == 0 && !store.has_metadata_copy().await? {
         return Ok(Content::Nothing);
     }
     Ok(store.in_dir(owner::read).await.map_or(Content::Unlabelled, Content::Of))

@@ -16,7 +16,7 @@ pub enum VolumeError {
     #[error(transparent)]
     Store(#[from] BlockStoreError),
     /// A directory for a new volume already holds blocks.
-    #[error("{} contains the blocks of an existing cluster, which a new volume must not overwrite", path.display())]
+    #[error("{} contains the data of an existing cluster, which a new volume must not overwrite", path.display())]
     NotEmpty {
         /// The volume's directory.
         path: PathBuf,

@@ -14,6 +14,7 @@ mod error;
 #[path = "../../tests/internal/fixture.rs"]
 pub mod fixture;
 mod load;
+mod metadata;
 mod open;
 mod previous;
 mod read_ahead;
@@ -35,6 +36,7 @@ pub use self::capacity::Capacity;
 pub use self::claim::{Claim, Claimed};
 pub use self::error::VolumeError;
 pub use self::load::Requester;
+pub use self::metadata::{ClosedVolume, MetadataPlace, metadata_dir};
 pub use self::open::Opener;
 use self::previous::PreviousVolumes;
 pub use self::remove::Removal;

@@ -15,7 +15,7 @@ use block::erasure::{HEADER, Shard};
 use runtime::{FileError, Files, blocking};
 use types::{BlockId, BlockPart, Digest, VolumeId};
 
-use super::{CLOSE_TIMEOUT, Opener, READ_TIMEOUT, Result, Volumes, WRITE_TIMEOUT};
+use super::{CLOSE_TIMEOUT, Opener, READ_TIMEOUT, Result, Volumes, WRITE_TIMEOUT, metadata};
 use crate::format::identity;
 use crate::index::{DigestEntry, DigestIndex, Row};
 use crate::read::Reader;
@@ -25,7 +25,7 @@ const DIRECTORY: &str = "previous";
 /// The name of a previous volume while it is being deleted.
 const DELETED: &str = "deleted";
 /// The files of a volume, without extensions.
-const FILES: [&str; 7] = ["segments", "index", "gone", "scrub", "owner", "revision", IDENTITY];
+const FILES: [&str; 8] = ["segments", "index", "gone", "scrub", "owner", "revision", metadata::DIRECTORY, IDENTITY];
 const IDENTITY: &str = "volume";
 /// Blocks that are indexed at a time.
 const PAGE: usize = 1000;

@@ -96,6 +96,7 @@ pub(crate) struct Writer {
     pub(crate) stop: Shutdown,
     /// Bytes in the current batch that the index does not count yet.
     pub(crate) uncounted: u64,
+    pub(crate) metadata_reserve: Arc<AtomicU64>,
     pub(crate) _lock: Arc<LockGuard>,
 }
 
@@ -361,7 +362,8 @@ impl Writer {
         self.check_capacity(needed, for_clients, priority.overdraft_bytes())?;
         let reserve = self.options.reserve_bytes;
         let overdraft = priority.overdraft_bytes().min(reserve / 2);
-        self.check_free(needed, (reserve - overdraft).saturating_add(for_clients))
+        let for_others = for_clients.saturating_add(self.metadata_reserve.load(Ordering::Relaxed));
+        self.check_free(needed, (reserve - overdraft).saturating_add(for_others))
     }
 
     fn reserve_for_clients(&self, priority: WritePriority) -> Result<u64> {

@@ -44,6 +44,7 @@ fn writer(dir: &Path, files: &Files) -> Writer {
         metrics: BlockStoreMetrics::new(&Metrics::new()).of(volume),
         stop: Shutdown::new(),
         uncounted: 0,
+        metadata_reserve: Arc::default(),
         _lock: lock,
     }
 }

@@ -48,7 +48,7 @@ impl JobKind for Defragment {
         self.path.clone()
     }
 
-    fn is_dry_run(&self) -> bool {
+    fn is_quiet(&self) -> bool {
         self.dry_run
     }
 

@@ -17,7 +17,7 @@ use blockstore::volumes::{Removal, Volumes};
 use control::{Task, hold};
 use namespace::View;
 use runtime::{Clock, TaskReporter};
-use types::{BlockId, Change, FreedReplica, Operation};
+use types::{BlockId, BlockLocation, Change, FreedReplica, Operation};
 
 use crate::time::QUARANTINE_TICKS;
 use crate::{ClusterError, ReplicatedState, Result};
@@ -85,7 +85,8 @@ impl Task for FreedCollector {
             return Ok(if last.is_some() { Duration::ZERO } else { self.end_pass() });
         }
         let candidates = blocks(&replicas);
-        let unwanted = self.state.read_local(move |view| hold::not_held(&view, candidates)).await?;
+        let unwanted = self.state.read_local(move |view| deletable(&view, candidates)).await?;
+        self.state.wait_for_copies().await;
         let mut remaining = BTreeSet::from_iter(unwanted.iter().copied());
         let Removal { removed, failure } = self.volumes.remove(unwanted).await;
         for block in &removed {
@@ -109,6 +110,18 @@ impl Task for FreedCollector {
         tracing::info!(%error, "garbage collection failed");
         INTERVAL
     }
+}
+
+/// Returns the freed replicas that may be deleted. A block that has been given up stays, because a disk with an intact replica of it
+/// may have returned since. It becomes an orphan once no file uses it.
+fn deletable(view: &View, freed: Vec<BlockId>) -> Result<Vec<BlockId>> {
+    let mut blocks = Vec::new();
+    for block in hold::not_held(view, freed)? {
+        if view.block_location(block)? != Some(BlockLocation::Lost) {
+            blocks.push(block);
+        }
+    }
+    Ok(blocks)
 }
 
 /// Returns the replicas that have no quarantine, or whose quarantine has ended at the tick `now`.

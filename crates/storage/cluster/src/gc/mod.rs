@@ -16,7 +16,7 @@ pub use freed::FreedCollector;
 pub use hold_meter::HoldMeter;
 pub use orphans::{OrphanCollector, RemovalLocks};
 pub use revert::{OnceChecked, RevertGuard};
-pub(crate) use revert::{Stamp, hold_for_diverged};
+pub(crate) use revert::{PLANTED_BUG as UNNOTICED_REVERT, Stamp, hold_for_diverged};
 
 /// Records the outcome of a collector's pass.
 fn report_pass(passes: &mut runtime::TaskReporter, failure: Option<String>) {

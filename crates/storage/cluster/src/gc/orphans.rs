@@ -17,6 +17,9 @@
 //! The blocks of a failed write need none: those written since the volume was opened are checked every second until they are
 //! published or abandoned. A block that was published and then freed keeps the quarantine of [`super::FreedCollector`].
 //!
+//! A block that has been given up is no orphan for as long as a file uses it. A pass that finds one, as on a disk that has returned,
+//! stores it again.
+//!
 //! Stray replicas need no quarantine, because readers find the other replicas. So that a move frees its source promptly,
 //! a pass starts early when a group that used to be on this node has settled elsewhere.
 
@@ -34,11 +37,14 @@ use runtime::metrics::{Counter, Gauge, Metrics};
 use runtime::{Clock, TaskReporter};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
-use types::{BlockId, NodeId, PgId, PgVersion, PlacementGroup, Replica, ReplicaState, Revision, VolumeId};
+use types::{
+    BlockId, BlockLocation, NodeId, PgId, PgVersion, PlacementGroup, Replica, ReplicaState, Revision, VolumeId,
+};
 
 use super::new_blocks::NewBlocks;
+use crate::data::BlockMover;
 use crate::membership::NodeStates;
-use crate::net::{Survey, reliable_volumes};
+use crate::net::reliable_volumes;
 use crate::time::QUARANTINE_TICKS;
 use crate::{ClusterError, ReplicatedState, Result};
 
@@ -53,6 +59,8 @@ const FULL_PASS_INTERVAL: Duration = Duration::from_hours(7 * 24);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay before another pass for stray replicas that had to be kept. It doubles up to the regular interval.
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(2);
+/// The delay before another attempt to store the blocks that were given up, and that a volume has but could not read.
+const REVIVAL_INTERVAL: Duration = Duration::from_hours(24);
 /// Bounds the quarantine to a few MiB of memory. Further blocks wait for a later pass.
 const QUARANTINE_MAX: usize = 65_536;
 
@@ -78,7 +86,7 @@ impl RemovalLocks {
 /// The task that deletes orphans and stray replicas.
 pub struct OrphanCollector {
     state: ReplicatedState,
-    survey: Survey,
+    mover: BlockMover,
     volumes: Arc<Volumes>,
     locks: Arc<RemovalLocks>,
     interval: Duration,
@@ -96,6 +104,8 @@ pub struct OrphanCollector {
     opened: BTreeSet<VolumeId>,
     /// The new blocks that may still be published.
     unpublished: BTreeMap<VolumeId, BlockRanges>,
+    /// When the blocks on each volume that had been given up were last stored again.
+    revived: BTreeMap<VolumeId, Instant>,
     quarantine: Quarantine,
     reliable: Option<(Instant, ReliableVolumes)>,
     quarantined: Gauge,
@@ -112,6 +122,8 @@ struct Pending {
     groups: BTreeSet<PgId>,
     /// Whether a stray replica had to be kept because another volume is not known to be reliable.
     has_strays: bool,
+    /// Whether one of `blocks` has been given up.
+    has_given_up: bool,
 }
 
 impl Task for OrphanCollector {
@@ -134,10 +146,13 @@ impl Task for OrphanCollector {
         let volumes = self.volumes.ids();
         self.pending.retain(|volume, _| volumes.contains(volume));
         self.check_volumes(volumes, clock).await;
-        let has_strays = self.pending.values().any(|pending| pending.has_strays);
+        let is_unfinished = |(volume, pending): (&VolumeId, &Pending)| {
+            pending.has_strays || (pending.has_given_up && !self.revived.contains_key(volume))
+        };
+        let retries = self.pending.iter().any(is_unfinished);
         self.quarantine.end_pass();
         self.quarantined.set(i64::try_from(self.quarantine.since.len()).unwrap_or(i64::MAX));
-        self.due = Some(clock.now() + if has_strays { self.retry_delay.min(self.interval) } else { self.interval });
+        self.due = Some(clock.now() + if retries { self.retry_delay.min(self.interval) } else { self.interval });
         self.retry_delay = self.retry_delay.saturating_mul(2);
         Ok(POLL_INTERVAL.min(self.interval))
     }
@@ -148,7 +163,7 @@ impl OrphanCollector {
     /// of each pass.
     pub fn new(
         state: ReplicatedState,
-        survey: Survey,
+        mover: BlockMover,
         volumes: Arc<Volumes>,
         locks: Arc<RemovalLocks>,
         tick: Duration,
@@ -159,7 +174,7 @@ impl OrphanCollector {
         let opened = volumes.ids().into_iter().filter(|volume| volumes.take_unchecked(*volume).is_ok()).collect();
         Self {
             state,
-            survey,
+            mover,
             volumes,
             locks,
             interval: tick * PASS_INTERVAL_TICKS,
@@ -172,6 +187,7 @@ impl OrphanCollector {
             pending: BTreeMap::new(),
             opened,
             unpublished: BTreeMap::new(),
+            revived: BTreeMap::new(),
             quarantine: Quarantine::default(),
             reliable: None,
             quarantined: metrics.gauge("node_orphans_quarantined", "Orphaned blocks awaiting deletion"),
@@ -220,6 +236,8 @@ impl OrphanCollector {
             blocks.merge(before.remove(&volume).unwrap_or_default());
             if blocks.is_all() {
                 self.opened.insert(volume);
+                // A disk that has returned may have blocks that were given up.
+                (self.due, self.retry_delay) = (None, RETRY_DELAY_MIN);
             } else if let Err(error) = self.release_abandoned(volume, &blocks, clock).await {
                 tracing::info!(%volume, %error, "failed to check new blocks");
                 self.pending.entry(volume).or_default().blocks.merge(blocks);
@@ -264,6 +282,7 @@ impl OrphanCollector {
         let mut checked = self.pending.remove(&volume).unwrap_or_default();
         checked.has_strays = false;
         if self.opened.remove(&volume) {
+            self.revived.remove(&volume);
             match self.groups_if_little_garbage(volume).await {
                 Some(groups) => checked.groups.extend(groups),
                 None => checked.blocks = BlockRanges::all(),
@@ -272,8 +291,14 @@ impl OrphanCollector {
         let result = Box::pin(self.check_pending(volume, &mut checked, clock)).await;
         // New blocks may have become pending meanwhile.
         checked.blocks.merge(self.pending.remove(&volume).unwrap_or_default().blocks);
+        let has_given_up = checked.has_given_up;
         self.pending.insert(volume, checked);
-        result
+        result?;
+        if has_given_up && self.revived.get(&volume).is_none_or(|last| clock.now() - *last >= REVIVAL_INTERVAL) {
+            Box::pin(crate::repair::revive(&self.mover, &self.volumes, volume)).await?;
+            self.revived.insert(volume, clock.now());
+        }
+        Ok(())
     }
 
     /// Returns the groups that may have left a volume, if its number of blocks is within a thousandth of the expected one. So few
@@ -327,15 +352,17 @@ impl OrphanCollector {
     ) -> Result<()> {
         if let Some(hold) = self.state.read_local(|view| Hold::widest(&view)).await? {
             self.held = self.held.max(Some(hold.through));
-            page.retain(|block| !hold.covers(*block));
+            let held: Vec<BlockId> = page.extract_if(.., |block| hold.covers(*block)).collect();
+            undecided.has_given_up |= self.state.read_local(move |view| Unused::read(&view, &held)).await?.has_given_up;
         }
         let read = move |view: View| {
             let unassigned = view.unassigned_blocks(volume, &page)?;
-            let orphans = view.orphaned_blocks(&unassigned)?;
+            let orphans = Unused::read(&view, &unassigned)?;
             let strays = view.stray_replicas(volume, &unassigned, |_| true)?;
             Ok::<_, ClusterError>((unassigned, orphans, strays, view.ticks()))
         };
-        let (mut unassigned, orphans, strays, ticks) = self.state.read_local(read).await?;
+        let (mut unassigned, Unused { orphans, has_given_up }, strays, ticks) = self.state.read_local(read).await?;
+        undecided.has_given_up |= has_given_up;
         let strays = if strays.is_empty() || self.keeps_strays(volume).await? { Vec::new() } else { strays };
         let candidates = [self.quarantine.admit(orphans, ticks), strays].concat();
         if !candidates.is_empty() {
@@ -370,6 +397,8 @@ impl OrphanCollector {
         if blocks.is_empty() {
             return Ok(blocks);
         }
+        // A later pass tries again, because repair waits for the lock.
+        self.state.sync_copies().await?;
         self.volumes.remove_from_volume(volume, &blocks).await?;
         self.removed.inc_by(blocks.len() as u64);
         tracing::info!(%volume, replicas = blocks.len(), "deleted orphaned and stray replicas");
@@ -383,7 +412,8 @@ impl OrphanCollector {
         {
             return Arc::clone(volumes);
         }
-        let nodes = self.survey.nodes().await.inspect_err(|error| tracing::info!(%error, "failed to survey volumes"));
+        let nodes =
+            self.mover.survey.nodes().await.inspect_err(|error| tracing::info!(%error, "failed to survey volumes"));
         let volumes = Arc::new(nodes.unwrap_or_default().iter().flat_map(reliable_volumes).collect());
         self.reliable = Some((now, Arc::clone(&volumes)));
         volumes
@@ -397,8 +427,29 @@ fn unneeded(
     blocks: &[BlockId],
     is_reliable: impl Fn(&Replica) -> bool,
 ) -> Result<Vec<BlockId>> {
-    let unused = [view.orphaned_blocks(blocks)?, view.stray_replicas(volume, blocks, is_reliable)?].concat();
+    let unused = [Unused::read(view, blocks)?.orphans, view.stray_replicas(volume, blocks, is_reliable)?].concat();
     Ok(hold::not_held(view, unused)?)
+}
+
+/// Those of some blocks that the state lists in no placement group, and that can never be published.
+struct Unused {
+    orphans: Vec<BlockId>,
+    /// Whether files still use some of them, which are not among `orphans`.
+    has_given_up: bool,
+}
+
+impl Unused {
+    fn read(view: &View, blocks: &[BlockId]) -> Result<Self> {
+        let mut found = Self { orphans: Vec::new(), has_given_up: false };
+        for block in view.orphaned_blocks(blocks)? {
+            if view.block_location(block)? == Some(BlockLocation::Lost) {
+                found.has_given_up = true;
+            } else {
+                found.orphans.push(block);
+            }
+        }
+        Ok(found)
+    }
 }
 
 /// The memberships of a node's volumes, each with its shard index.

@@ -32,8 +32,8 @@ use crate::{ClusterError, ReplicatedState, Result};
 const STAMP_INTERVAL: Duration = Duration::from_secs(2);
 /// How often a suspended collector asks whether it may continue.
 const SUSPENDED_INTERVAL: Duration = Duration::from_secs(1);
-/// With this fault point, stamps are ignored. The simulator enables it only to test its checkers.
-const PLANTED_BUG: &str = "planted-unnoticed-revert";
+/// With this fault point, stamps and newer copies of the metadata are ignored. The simulator enables it only to test its checkers.
+pub(crate) const PLANTED_BUG: &str = "planted-unnoticed-revert";
 
 /// The highest revision on a volume that the metadata accounts for. The record's name is the volume's ID.
 #[derive(Serialize, Deserialize)]
@@ -199,6 +199,7 @@ impl RevertGuard {
         // After this read, collectors also find the holds in the local state.
         if let Some(hold) = self.state.read(|view| Hold::widest(&view)).await? {
             skip_to(&self.state, hold.through).await?;
+            self.state.hold_copies(checked.iter().map(|(volume, _)| *volume).collect()).await?;
         } else {
             self.memory.current.lock().extend(current.iter().map(|found| found.volume));
         }
@@ -274,6 +275,8 @@ impl RevertGuard {
             _ => {
                 let Some(revision) = self.commit_stamps(contents.volumes.clone()).await? else { return Ok(()) };
                 self.state.consensus.sync_commit_hint().await;
+                // An import takes a later stamp for a sign that a copy had been retired.
+                self.state.sync_own_copies().await?;
                 Committed { unwritten: contents.volumes.clone(), contents, revision }
             }
         };

@@ -4,6 +4,8 @@
 //! restarts for a repair only if that can succeed. Otherwise it goes on serving what is readable.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use consensus::{Damage, StateSource, Vote};
@@ -131,6 +133,10 @@ pub struct MetadataRestarter {
     pub restart: Shutdown,
     /// The pause before the first check.
     pub delay: Duration,
+    /// Whether this process was started for a repair, which could not use a copy on the node's volumes.
+    pub has_tried_copy: bool,
+    /// Set before a restart that counts on such a copy.
+    pub relies_on_copy: Arc<AtomicBool>,
 }
 
 impl Task for MetadataRestarter {
@@ -145,7 +151,10 @@ impl Task for MetadataRestarter {
         if let Err(error) = self.scrub.in_data_dir(|files, dir| files.remove_if_exists(&dir.join(TIME_FILE))).await {
             tracing::debug!(%error, "cannot remove the time of the last scrub");
         }
-        if has_source(&self.scrub, &damage).await {
+        let has_copy = self.scrub.state.consensus.copies().values().any(|copy| copy.lag().is_some());
+        let is_copy_usable = has_copy && !self.has_tried_copy;
+        if is_copy_usable || has_source(&self.scrub, &damage).await {
+            self.relies_on_copy.store(is_copy_usable, Ordering::Relaxed);
             tracing::error!(%damage, "found damaged metadata; shutting down to repair it");
             self.restart.cancel();
         }

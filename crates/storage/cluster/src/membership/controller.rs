@@ -16,6 +16,7 @@ use wire::v1;
 
 use super::plan::{Observation, PLACEMENT_GROUPS, RaftMember, Step, next_step};
 use super::{Disposition, Health, Mode, NodeState, NodeStates};
+use crate::copies::Appointments;
 use crate::net::{Peers, Survey, node_id, reliable_volumes, working_volumes};
 use crate::{ClusterError, ReplicatedState, Result};
 
@@ -104,7 +105,7 @@ impl MembershipController {
                 last_log: status.last_log.unwrap_or_default(),
                 is_settled,
                 has_pool: !view.pools()?.is_empty(),
-                in_use: volumes_needed(&view)?,
+                in_use: volumes_needed(&view)?.into_iter().chain(Appointments::read(&view)?.volumes()).collect(),
                 retiring: all.flat_map(|of| of.retiring.iter().chain(of.successors.keys())).copied().collect(),
                 nodes,
             })

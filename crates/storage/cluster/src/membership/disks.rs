@@ -43,6 +43,8 @@ pub struct Disk {
     pub serial_number: String,
     /// Whether its latency has stayed far above that of its class.
     pub is_slow: bool,
+    /// Whether it is on another file system than its node's data directory.
+    pub is_separate: bool,
     /// The bytes of its placement groups, before compression, when it was last marked as lost.
     pub bytes_when_lost: u64,
 }
@@ -114,6 +116,7 @@ impl Task for DiskMonitor {
         for reported in &own.volumes {
             let Ok(volume) = reported.volume.parse::<VolumeId>() else { continue };
             let mut disk = states.of(node).disk(volume).updated_from(reported);
+            disk.is_separate = reported.separate;
             let latency = latencies.get(&volume).copied().unwrap_or_default();
             let is_peer = |other: VolumeId| other != volume && classes.get(&other).copied() == disk.class;
             let others = latencies.iter().filter(|(other, _)| is_peer(**other)).map(|(_, time)| *time).collect();

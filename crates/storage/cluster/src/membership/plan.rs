@@ -33,7 +33,7 @@ pub struct Observation {
     pub is_settled: bool,
     /// Whether the first pool exists.
     pub has_pool: bool,
-    /// Volumes that placement groups depend on.
+    /// Volumes that placement groups or copies of the metadata depend on.
     pub in_use: BTreeSet<VolumeId>,
     /// Volumes that are to be removed.
     pub retiring: BTreeSet<VolumeId>,

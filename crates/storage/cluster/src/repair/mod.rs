@@ -9,12 +9,14 @@
 //! - `losses` throttles those reports;
 //! - `repairer` fetches the missing replicas and removes the rows;
 //! - `lost` gives up the blocks that cannot be repaired;
+//! - `given_up` notices when a backup or a returning volume has such a block after all;
 //! - `activity` measures its rate.
 
 #![deny(clippy::wildcard_enum_match_arm, reason = "this module decides what is deleted")]
 
 mod activity;
 mod damage;
+mod given_up;
 mod losses;
 mod lost;
 mod reconcile;
@@ -24,6 +26,8 @@ pub use activity::Activity;
 pub(crate) use activity::ScrubState;
 pub use damage::DamageReporter;
 pub(crate) use damage::{discount_unneeded_damage, doubtful_volumes};
+pub(crate) use given_up::revive;
+pub use given_up::{Evidence, Restorable};
 pub use losses::LossReporter;
 pub(crate) use losses::MISSING_MAX;
 pub(crate) use lost::losses_in;

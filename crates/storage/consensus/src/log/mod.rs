@@ -11,6 +11,7 @@
 
 mod bare;
 mod committed_file;
+mod copied;
 mod entry;
 mod error;
 mod fields;
@@ -34,6 +35,7 @@ mod power_tests;
 mod tests;
 
 pub use bare::BareLog;
+pub(crate) use copied::CopiedLog;
 pub use error::LogError;
 pub(crate) use record::VERSION as RECORD_VERSION;
 pub(crate) use remains::Remains;

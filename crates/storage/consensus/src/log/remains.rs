@@ -74,12 +74,7 @@ struct Contents {
 impl Remains {
     /// Reads the log in `dir`, but takes the segments from `source`.
     pub fn read(files: &Files, source: PathBuf, dir: LogDir, node: NodeId) -> Result<Self, LogError> {
-        let numbers = numbers_in(files, &source)?.into();
-        let segments = Segments { files: files.clone(), dir, source, node, numbers };
-        let mut entries = Entries::default();
-        for &number in &segments.numbers {
-            entries.add(&segments, number)?;
-        }
+        let Self { segments, entries, .. } = Self::of_segments(files, source, dir, node)?;
         let vote = segments.vote();
         vote.heal(entries.last)?;
         let term = match vote.read() {
@@ -88,6 +83,37 @@ impl Remains {
         };
         let (_, committed) = CommittedFile::open(files, &segments.dir.committed)?;
         Ok(Self { segments, entries, committed, term })
+    }
+
+    /// Reads the log of a copy, which has neither a vote nor a commit hint.
+    pub fn of_copy(files: &Files, source: PathBuf, node: NodeId) -> Result<Self, LogError> {
+        let dir = LogDir::new(&source);
+        Self::of_segments(files, source, dir, node)
+    }
+
+    fn of_segments(files: &Files, source: PathBuf, dir: LogDir, node: NodeId) -> Result<Self, LogError> {
+        let numbers = if files.exists(&source)? { numbers_in(files, &source)?.into() } else { Vec::new() };
+        let segments = Segments { files: files.clone(), dir, source, node, numbers };
+        let mut entries = Entries::default();
+        for &number in &segments.numbers {
+            entries.add(&segments, number)?;
+        }
+        Ok(Self { segments, entries, committed: None, term: None })
+    }
+
+    /// Returns whether both logs have an intact entry at `index`, and the two differ.
+    pub fn contradicts(&self, other: &Self, index: u64) -> Result<bool, LogError> {
+        Ok(self.record(index)?.zip(other.record(index)?).is_some_and(|(own, other)| own != other))
+    }
+
+    fn record(&self, index: u64) -> Result<Option<Record>, LogError> {
+        for number in self.numbers().rev() {
+            let mut records = self.segments.read(number)?.records.into_iter();
+            if let Some(record) = records.rfind(|record| record.position.index <= index) {
+                return Ok(Some(record).filter(|record| record.position.index == index));
+            }
+        }
+        Ok(None)
     }
 
     /// Returns the last entry that a state at `base` reaches through intact entries.
@@ -180,7 +206,7 @@ impl Remains {
         file.write(Some(VoteRecord { term: position.term, leader: position.leader, elected: true }))
     }
 
-    fn numbers(&self) -> impl Iterator<Item = u64> {
+    fn numbers(&self) -> impl DoubleEndedIterator<Item = u64> {
         let first = self.entries.first_segment;
         self.segments.numbers.iter().copied().filter(move |number| Some(*number) >= first)
     }

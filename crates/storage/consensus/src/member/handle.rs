@@ -48,7 +48,7 @@ impl Handle {
         Self { member, quorum_reads, lease_reads }
     }
 
-    pub(super) fn member(&self) -> &LocalMember {
+    pub(crate) fn member(&self) -> &LocalMember {
         (*self.member).borrow()
     }
 
@@ -255,7 +255,7 @@ impl Handle {
         self.member().serve(message).await
     }
 
-    /// Flushes the state store and stops this member. Call [`Handle::transfer_leadership`] first to avoid an election
+    /// Syncs its copies, flushes the state store and stops this member. Call [`Handle::transfer_leadership`] first to avoid an election
     /// timeout.
     ///
     /// # Errors
@@ -263,8 +263,9 @@ impl Handle {
     #[runtime::boxed]
     pub async fn stop(&self, deadline: Duration) -> Result<()> {
         let LocalMember { tasks, clock, raft, store, .. } = self.member();
-        tasks.shutdown().cancel();
         let end = clock.now() + deadline;
+        self.sync_own_copies().await;
+        tasks.shutdown().cancel();
         let remaining = || end.saturating_duration_since(clock.now());
         // Timing out on a hung core or disk is safe: the log holds everything that was acknowledged.
         let core = clock.timeout(remaining(), raft.shutdown()).await;

@@ -28,6 +28,7 @@ use types::NodeId;
 
 pub use self::handle::Handle;
 use crate::apply::Raft;
+use crate::copy::Copies;
 use crate::error::stopped;
 use crate::leader::{LeaderTransfer, MembershipChanger, membership};
 use crate::log::LogScrubber;
@@ -79,6 +80,7 @@ pub(crate) struct LocalMember {
     /// The only other voter at that time.
     pub partner: Option<Partner>,
     pub log_scrubber: LogScrubber,
+    pub copies: Copies,
     pub rollback: parking_lot::Mutex<Option<rollback::Rollback>>,
     /// The index after the last applied entry.
     pub applied_end: watch::Receiver<u64>,

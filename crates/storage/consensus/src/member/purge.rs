@@ -6,7 +6,7 @@
 //! entry applied before.
 //!
 //! The purge stays far behind the applied index (see [`crate::Retention`]) and spares entries that lagging members need
-//! (see [`LaggingMembers`](crate::snapshot::LaggingMembers) and [`AbsentMembers`]).
+//! (see [`LaggingMembers`](crate::snapshot::LaggingMembers) and [`AbsentMembers`]), or that a [copy](crate::copy) has yet to sync.
 //!
 //! While the disk is down to its reserve, changes are refused, and none arrive that would make the log or RocksDB give up space.
 //! A pass then purges all that no member needs, drops the snapshot, and compacts the rows that have been deleted.
@@ -115,6 +115,7 @@ impl LogPurger {
         let slowest = self.absent.slowest(&status, self.member.lagging.slowest()).await;
         let too_old = self.log.index_with_bytes_behind(self.member.options.reserve_bytes / LAGGING_SHARE_DIVISOR);
         let bound = applied.min(flushed).min(slowest.map_or(u64::MAX, |slowest| slowest.max(too_old.unwrap_or(0))));
+        let bound = self.within_copies(bound);
         if bound > status.purged.unwrap_or(0) && self.ensure_snapshot(bound).await {
             self.request_purge(bound).await;
         }
@@ -161,7 +162,14 @@ impl LogPurger {
             (applied, purged.map_or(0, |purged| purged.index), purge_limit)
         };
         let log = &self.log;
-        bound(retention, (applied, purged), purge_limit, log.bytes(), |bytes| log.index_with_bytes_behind(bytes))
+        let wanted =
+            bound(retention, (applied, purged), purge_limit, log.bytes(), |bytes| log.index_with_bytes_behind(bytes));
+        wanted.map(|wanted| self.within_copies(wanted))
+    }
+
+    /// Lowers a bound to what all copies of the metadata have synced.
+    fn within_copies(&self, bound: u64) -> u64 {
+        self.member.copies.purge_limit().map_or(bound, |limit| limit.min(bound))
     }
 
     /// Makes sure that openraft has a snapshot at or after `bound`. Returns false on timeout or shutdown.

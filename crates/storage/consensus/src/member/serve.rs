@@ -61,6 +61,7 @@ impl LocalMember {
             Message::Mark { node, mark } => self.handle_mark(node, mark).await?,
             Message::VerifyState => Response::StateVerified(self.verify_state().await),
             Message::ReadState { digest, offset } => Response::StateChunk(self.read_state(digest, offset).await?),
+            Message::SyncCopy { volume, index } => Response::CopySynced(self.sync_copy(volume, index).await),
             Message::Compared(_) => return Err(ConsensusError::Malformed { what: "repeated" }),
             Message::Expel => return Err(ConsensusError::Expelled),
         })

@@ -9,6 +9,7 @@ use tokio::sync::watch;
 use types::NodeId;
 
 use crate::apply::{Raft, Speculator, StateMachine, apply_committed};
+use crate::copy::Copies;
 use crate::error::stopped;
 use crate::leader::{LeaderTransfer, MembershipChanger};
 use crate::log::{LogDir, LogOptions, LogStore};
@@ -201,6 +202,7 @@ impl Core {
             incomplete: self.incomplete,
             partner: self.partner,
             log_scrubber: log.scrubber(),
+            copies: Copies::new(log.downgrade()),
             rollback: parking_lot::Mutex::new(self.incomplete.map(|_| Rollback::CatchingUp)),
             votes_from: clock.now() + timing.election_min,
             read_requested: self.read_requested,
@@ -312,6 +314,7 @@ pub(crate) fn check_log(options: &Options, files: &Files) -> Result<LogDir> {
     let dir = LogDir::new(&options.dir);
     dir.finish_replacement(files)?;
     restore_marker(options, files, &dir)?;
+    files.reinstate_mirrored(&dir.vote).map_err(crate::LogError::from)?;
     let missing = dir.missing(files)?.map(Path::to_owned);
     let node = options.node;
     let marker = options.marker.clone();
@@ -323,10 +326,10 @@ pub(crate) fn check_log(options: &Options, files: &Files) -> Result<LogDir> {
     }
 }
 
-/// Rewrites a marker that contradicts the log. It has no checksum, whereas the segments' headers do.
+/// Rewrites a marker that is missing, or contradicts the log. It has no checksum, whereas the segments' headers do.
 fn restore_marker(options: &Options, files: &Files, dir: &LogDir) -> Result<()> {
     let is_wrong = match read_marker(files, &options.marker) {
-        Ok(found) => found.is_some_and(|found| found != options.node),
+        Ok(found) => found != Some(options.node),
         Err(error) => error.is_damage(),
     };
     if is_wrong && dir.belongs_to(files, options.node) {

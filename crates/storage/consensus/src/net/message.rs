@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use types::{NodeId, encoding};
+use types::{NodeId, VolumeId, encoding};
 
 use crate::net::history::Excerpt;
 use crate::raft::{
@@ -74,6 +74,11 @@ pub(crate) enum Message {
     Compared(Bytes),
     /// Tells the recipient that it has diverged, and must stop.
     Expel,
+    /// Asks the recipient to sync its copy of the metadata on this volume, up to the committed entry at `index`.
+    SyncCopy {
+        volume: VolumeId,
+        index: u64,
+    },
 }
 
 impl Message {
@@ -127,6 +132,8 @@ pub(crate) enum Response {
     StateChunk(Bytes),
     /// The message was ignored, because its sender has yet to compare its log with this one.
     CompareFirst(Excerpt),
+    /// Whether the copy has synced the entry.
+    CopySynced(bool),
 }
 
 /// What a member needs to know from another if it may have been rolled back.

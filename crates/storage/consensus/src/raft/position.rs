@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use openraft::BasicNode;
 use serde::{Deserialize, Serialize};
-use types::{Action, AuditEvent, encoding};
+use types::{Action, AuditEvent, NodeId, encoding};
 
 use crate::raft::{LeaderId, LogId, Membership, StoredMembership};
 
@@ -48,6 +48,11 @@ impl MembershipRecord {
     pub fn new(at: Option<Position>, membership: &Membership) -> Self {
         let nodes = membership.nodes().map(|(node, address)| (*node, address.addr.clone())).collect();
         Self { at, voters: membership.get_joint_config().clone(), nodes }
+    }
+
+    /// Returns whether `node` is the only member.
+    pub fn is_only(&self, node: NodeId) -> bool {
+        self.nodes.keys().eq([&node.get()])
     }
 
     /// Converts to openraft's type. Returns `None` if there is no voter or a voter has no address.

@@ -205,12 +205,19 @@ impl Findings {
         Ok(Checkpoint::received(&self.files, &dir, manifest))
     }
 
-    fn install(&self, copy: Checkpoint) -> Result<()> {
+    /// Durably gives a state the name under which it takes over once the current one has been moved aside.
+    pub(super) fn stage(&self, copy: Checkpoint) -> Result<(), StateError> {
         let Self { files, store, options, .. } = self;
-        let base = copy.position();
-        files.remove_dir_all(&store.next).map_err(LogError::from)?;
+        files.remove_dir_all(&store.next)?;
         Arc::new(copy).move_to(&store.next)?;
-        files.sync_dir(&options.dir.join("state")).map_err(LogError::from)?;
+        Ok(files.sync_dir(&options.dir.join("state"))?)
+    }
+
+    /// Replaces the state by one that the log completes.
+    pub(super) fn install(&self, copy: Checkpoint) -> Result<()> {
+        let Self { files, store, .. } = self;
+        let base = copy.position();
+        self.stage(copy)?;
         if files.exists(&store.current).map_err(LogError::from)? {
             self.put_aside(&store.current, "state")?;
         }

@@ -1,8 +1,8 @@
 //! Repairs the damaged log or state of a stopped member (docs/protocols/storage-cluster.md#damaged-metadata).
 //!
-//! [`heal`] and [`fetch_state`] make only repairs that lose no committed entry of the group. [`Salvage`] is for a member that cannot
-//! get the data from another voter, and may lose changes. All move the damaged files to the directory `damaged`, which
-//! keeps only the latest of each kind. A salvage that loses something renames it, so that no later repair replaces them.
+//! [`heal`] and [`fetch_state`] make only repairs that lose no committed entry of the group. [`LossyRepair`] is for the only
+//! voter, and may lose changes. All move the damaged files to the directory `damaged`, which
+//! keeps only the latest of each kind. A repair that loses something renames it, so that no later repair replaces them.
 //!
 //! The durable steps of [`heal`] are: write [`Incomplete`] if entries will be missing, move the state aside, prepare the new
 //! log, move the old one aside, rename the new one. After a crash the next start finishes the last step, or finds the
@@ -10,8 +10,9 @@
 
 mod conversion;
 mod fetch;
+mod from_copy;
+mod lossy;
 pub(crate) mod markers;
-mod salvage;
 
 use std::path::Path;
 
@@ -20,8 +21,8 @@ use tracing::error;
 
 pub use self::conversion::Conversion;
 pub use self::fetch::{StateSource, fetch_state};
+pub use self::lossy::LossyRepair;
 pub(crate) use self::markers::{Incomplete, Partner, record_membership};
-pub use self::salvage::Salvage;
 use crate::log::{LogDir, Remains};
 use crate::member::start::check_log;
 use crate::raft::Position;
@@ -61,8 +62,8 @@ pub enum Healing {
 
 /// Verifies a stopped member's log and state, and replaces what is damaged. Blocks.
 ///
-/// The state is rebuilt from the log, or the log continued from the state, if that loses no entry. Otherwise the member
-/// gets the missing entries or a snapshot from the leader after its next start.
+/// The state is rebuilt from the log, or the log continued from the state or from one of [`Options::copies`], if that loses no entry.
+/// Otherwise the member gets the missing entries or a snapshot from the leader after its next start.
 ///
 /// # Errors
 /// [`ConsensusError::NeedsRepair`] if entries would be lost and there is no other voter, or [`ConsensusError::VoteLost`].
@@ -74,6 +75,13 @@ pub fn heal(options: &Options, files: &Files, state: DamagedState) -> Result<Hea
     let is_lossless = found.log.completes(base);
     if found.log.term.is_none() && found.has_peers {
         return Err(ConsensusError::VoteLost { path: LogDir::new(&options.dir).vote, data_dir: options.data_dir() });
+    }
+    if !is_lossless
+        && found.log.term.is_some()
+        && let Ok(Some(state)) = found.restore(&found.copies(), |end| found.log.completes(Some(end)))
+    {
+        error!(reason, "the metadata is damaged; rebuilding it from its copy on a volume");
+        return found.install(state).map(|()| Healing::Done);
     }
     let is_log_intact =
         found.log.term.is_some() && found.log.entries.damage.is_none() && found.log.completes(found.applied.position);
@@ -87,9 +95,6 @@ pub fn heal(options: &Options, files: &Files, state: DamagedState) -> Result<Hea
         error!(reason, "the metadata is damaged; rebuilding it from this node's intact files");
     } else {
         error!(reason, "the metadata is damaged; fetching it again from the other nodes");
-        if base.is_none() && !found.has_lost_state() {
-            found.remove_earlier_damage()?;
-        }
         let former_end = found.log.former_end(found.applied.position);
         let incomplete = Incomplete { former_end, has_lost_state: base.is_none() };
         incomplete.merged(found.incomplete).write(files, &options.dir)?;
@@ -116,7 +121,11 @@ struct Findings {
 
 impl Findings {
     fn gather(options: &Options, files: &Files) -> Result<Self> {
-        let dir = check_log(options, files)?;
+        let dir = match check_log(options, files) {
+            // A member that has kept its vote and has no others can break no promise.
+            Err(ConsensusError::LogLost { .. }) if has_lost_only_segments(options, files)? => LogDir::new(&options.dir),
+            checked => checked?,
+        };
         let log = Remains::read(files, dir.segments.clone(), dir, options.node)?;
         let store = StateStore::locate(files, &options.dir.join("state"))?;
         let (applied, state_damage) = examine_state(files, &store.current, &log)?;
@@ -128,38 +137,6 @@ impl Findings {
         let has_peers = incomplete.is_some() || voters.iter().flatten().any(|voter| *voter != options.node.get());
         let options = options.clone();
         Ok(Self { options, files: files.clone(), log, store, state_damage, applied, incomplete, has_peers })
-    }
-
-    fn has_lost_state(&self) -> bool {
-        self.incomplete.is_some_and(|incomplete| incomplete.has_lost_state)
-    }
-
-    /// Examines the state and log that [`heal`] has moved aside, unless the current ones reach further.
-    fn of_discarded(&self) -> Result<Option<Self>> {
-        let Self { options, files, .. } = self;
-        let [state, segments] = ["state", "log"].map(|name| options.dir.join(DAMAGED).join(name));
-        if !files.exists(&state).map_err(LogError::from)? {
-            return Ok(None);
-        }
-        let dir = LogDir::new(&options.dir);
-        let source = if files.exists(&segments).map_err(LogError::from)? { segments } else { dir.segments.clone() };
-        let log = Remains::read(files, source, dir, options.node)?;
-        let store = StoreDirs { current: StateStore::locate(files, &state)?.current, next: self.store.next.clone() };
-        let (applied, state_damage) = examine_state(files, &store.current, &log)?;
-        let is_best = log.reach(applied.position) >= self.log.reach(self.base());
-        let options = options.clone();
-        Ok(is_best.then_some(Self { options, files: files.clone(), log, store, state_damage, applied, ..*self }))
-    }
-
-    /// Frees the names under which [`Self::of_discarded`] looks for the files of this repair.
-    fn remove_earlier_damage(&self) -> Result<(), LogError> {
-        let dir = self.options.dir.join(DAMAGED);
-        if self.state_damage.is_some() {
-            self.files.remove_dir_all(&dir.join("state"))?;
-        }
-        self.files.remove_dir_all(&dir.join("log"))?;
-        self.files.create_dirs(&dir)?;
-        Ok(self.files.sync_dir(&dir)?)
     }
 
     /// Returns the position of the state, unless that is damaged or empty.
@@ -189,7 +166,9 @@ impl Findings {
     fn replace_log(&self, base: Option<Position>) -> Result<(), LogError> {
         let dir = LogDir::new(&self.options.dir);
         self.log.prepare_replacement(base, self.options.segment_bytes)?;
-        self.put_aside(&dir.segments, "log")?;
+        if self.files.exists(&dir.segments)? {
+            self.put_aside(&dir.segments, "log")?;
+        }
         dir.finish_replacement(&self.files)
     }
 
@@ -206,6 +185,12 @@ impl Findings {
         files.sync_dir(&dir)?;
         Ok(files.sync_dir(path.parent().unwrap_or(path))?)
     }
+}
+
+/// Returns whether a member whose log is incomplete has its vote, and is known to be the only member of its group.
+fn has_lost_only_segments(options: &Options, files: &Files) -> Result<bool, LogError> {
+    let is_alone = markers::read_membership(files, &options.dir).is_some_and(|known| known.is_only(options.node));
+    Ok(is_alone && files.exists(&LogDir::new(&options.dir).vote)?)
 }
 
 /// Gives a file a second name, or copies it on a file system that has no hard links.

@@ -208,12 +208,7 @@ impl Checkpoint {
     fn copy_to(&self, target: &Path) -> Result<(), StateError> {
         self.files.create_dirs(target)?;
         for name in &self.names {
-            let from = self.open_file(name)?;
-            let to = self.files.create(&target.join(name))?;
-            for (offset, length) in chunks(from.len()?) {
-                to.write_all_at(offset, &from.read_exact_at(offset, length)?)?;
-            }
-            to.sync_data()?;
+            copy_file(&self.files, &self.dir.join(name), &target.join(name))?;
         }
         Ok(self.files.sync_dir(target)?)
     }
@@ -227,6 +222,15 @@ impl Drop for Checkpoint {
             warn!(%error, "cannot remove snapshot directory; it will be removed at the next start");
         }
     }
+}
+
+/// Copies a file, and syncs its content. Blocks.
+pub(crate) fn copy_file(files: &Files, from: &Path, to: &Path) -> Result<(), StateError> {
+    let (from, to) = (files.open_read(from)?, files.create(to)?);
+    for (offset, length) in chunks(from.len()?) {
+        to.write_all_at(offset, &from.read_exact_at(offset, length)?)?;
+    }
+    Ok(to.sync_data()?)
 }
 
 /// Verifies the checksums of a store that no one writes, reading it from the disk. Returns its size in bytes. Blocks.

@@ -69,6 +69,19 @@ pub enum StateError {
         /// Bytes that must remain free.
         reserve: u64,
     },
+    /// A copy of the metadata would use space that others need.
+    #[error("not enough space for a copy of the metadata: {} needs {needed} free bytes, and has {free}", dir.display())]
+    NoRoomForCopy {
+        /// The copy, or the member's own directory.
+        dir: PathBuf,
+        /// Bytes that must be free.
+        needed: u64,
+        /// Free bytes.
+        free: u64,
+    },
+    /// A copy of the metadata was stopped while its checkpoint was being written.
+    #[error("the copy of the metadata has been stopped")]
+    CopyStopped,
 }
 
 impl StateError {
@@ -76,8 +89,8 @@ impl StateError {
     pub fn kind(&self) -> ErrorKind {
         match self {
             Self::File(error) if error.is_no_space() => ErrorKind::NoSpace,
-            Self::NoSpace { .. } => ErrorKind::NoSpace,
-            Self::File(_) => ErrorKind::Unavailable,
+            Self::NoSpace { .. } | Self::NoRoomForCopy { .. } => ErrorKind::NoSpace,
+            Self::File(_) | Self::CopyStopped => ErrorKind::Unavailable,
             Self::Store(error) => error.kind(),
             Self::Payload { .. } => ErrorKind::Unsupported,
             Self::SnapshotTaken => ErrorKind::Internal,

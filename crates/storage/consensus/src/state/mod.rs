@@ -6,7 +6,7 @@ mod checkpoint;
 mod error;
 mod store;
 
-pub(crate) use checkpoint::{Checkpoint, FileEntry, Manifest, check_space, digest_of, verify_store};
+pub(crate) use checkpoint::{Checkpoint, FileEntry, Manifest, check_space, copy_file, digest_of, verify_store};
 pub use error::StateError;
 pub(crate) use store::{AppliedState, StateStore, StoreDirs, read_applied};
 #[cfg(feature = "fuzzing")]

@@ -5,10 +5,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use consensus::{ConsensusError, Context, Damage, DamagedState, Healing, Salvage, Stopped};
+use consensus::{ConsensusError, Context, Damage, DamagedState, Healing, LossyRepair, Stopped};
 use runtime::{Clock, Files, Metrics, Tasks};
 use tempfile::TempDir;
-use types::{Change, NodeId, Operation, Request};
+use types::NodeId;
 
 use crate::fixture::{
     Net, Node, Setup, TIMEOUT, add_voter, assert_converged, create_file, group_with_lagging_member, has_file, image,
@@ -194,32 +194,20 @@ async fn two_voters_that_have_both_lost_an_entry_elect_no_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn member_that_gets_no_state_salvages_the_one_that_it_discarded() {
+async fn member_with_other_voters_discards_its_state_only_on_request_and_never_continues_alone() {
     let net = Net::default();
     let (mut nodes, _third, setup) = group_with_lagging_member(&net).await;
     let first = nodes.remove(0);
     first.handle.scrub().unwrap();
     let dir = stop(first).await;
     drop(nodes);
-    // The directory entries can be rebuilt from the links.
     damage_family(&dir, "dentry");
     let kept = consensus::heal(&options(NodeId(1), &dir, &setup), &setup.files, DamagedState::Keep).unwrap();
     assert!(matches!(kept, Healing::Postponed(_)) && !dir.path().join("raft/damaged").exists(), "{kept:?}");
     assert!(heal(1, &dir, &setup).unwrap());
 
-    let prepare = || Salvage::prepare(&options(NodeId(1), &dir, &setup), &setup.files).unwrap();
-    drop(prepare());
-    let salvage = prepare();
-    assert!(salvage.has_peers());
-    salvage.commit().unwrap();
-    let force = async |member: &mut Stopped| {
-        assert!(member.is_forcing() && member.is_incomplete() && !member.has_lost_state());
-        member.force_new_group(|_| Ok::<_, ConsensusError>(Vec::new())).await.unwrap();
-    };
-    let node = Node::start_prepared(&Net::default(), 1, dir, &setup, force).await.unwrap();
-    let view = read(&node).await;
-    assert!(has_file(&view, "first") && has_file(&view, "file 99"));
-    assert!(view.check().unwrap().is_empty());
+    let refused = LossyRepair::prepare(&options(NodeId(1), &dir, &setup), &setup.files).err();
+    assert!(matches!(refused, Some(ConsensusError::RepairRefused { .. })), "the other voters may have everything");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -242,7 +230,7 @@ async fn state_with_missing_tables_is_rebuilt() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_voter_heals_an_applied_entry_and_salvages_the_log_before_another() {
+async fn only_voter_heals_an_applied_entry_and_keeps_the_log_before_another() {
     let net = Net::default();
     let setup = Setup::default();
     let node = Node::start(&net, 1, &setup).await;
@@ -256,7 +244,7 @@ async fn only_voter_heals_an_applied_entry_and_salvages_the_log_before_another()
     assert!(matches!(node.handle.damage(), Some(Damage::Log(_))));
     let dir = stop(node).await;
     assert!(heal(1, &dir, &setup).unwrap());
-    let prepare = |dir: &TempDir| Salvage::prepare(&options(NodeId(1), dir, &setup), &setup.files);
+    let prepare = |dir: &TempDir| LossyRepair::prepare(&options(NodeId(1), dir, &setup), &setup.files);
     assert!(matches!(prepare(&dir).err(), Some(ConsensusError::RepairRefused { .. })));
 
     let node = Node::start_in(&net, 1, dir, &setup).await.unwrap();
@@ -267,9 +255,9 @@ async fn only_voter_heals_an_applied_entry_and_salvages_the_log_before_another()
     let dir = node.kill().await;
     damage_entry(&dir, "rotten");
     assert!(matches!(heal(1, &dir, &setup), Err(ConsensusError::NeedsRepair { is_log_intact: false, .. })));
-    let salvage = prepare(&dir).unwrap();
-    assert_eq!(salvage.losses[1..], ["  /later"]);
-    salvage.commit().unwrap();
+    let repair = prepare(&dir).unwrap();
+    assert_eq!(repair.losses[1..], ["  /later"]);
+    repair.commit().unwrap();
 
     let force = async |member: &mut Stopped| {
         assert!(member.is_forcing(), "IDs could be used again");
@@ -279,31 +267,15 @@ async fn only_voter_heals_an_applied_entry_and_salvages_the_log_before_another()
     let view = read(&node).await;
     assert_eq!(["applied", "kept", "rotten", "later"].map(|name| has_file(&view, name)), [true, true, false, false]);
     assert!(view.check().unwrap().is_empty());
+    assert!(node.dir.path().join("raft/damaged-1/log").exists());
     drop(view);
 
-    // An intact entry could have another result in a state that has lost files.
     node.handle.scrub().unwrap();
-    // This one does not meet the damage, and is applied before the repair.
-    let operation = Operation::Change(Change::CreateSnapshot { name: "s".into() });
-    node.handle.propose(vec![Request { key: None, author: None, operation }]).await.unwrap();
-    create_file(&node, "unflushed").await;
     let dir = node.kill().await;
     damage_family(&dir, "inode");
-    let salvage = prepare(&dir).unwrap();
-    let paths: Vec<_> = salvage.losses.iter().filter_map(|line| line.strip_prefix("  ")).collect();
-    let files = ["/applied", "/flushed", "/kept"].map(|path| format!("{path} (also in the snapshot s)"));
-    assert_eq!(paths[..3], files);
-    assert_eq!(paths[3..], ["/", "/unflushed"]);
-    salvage.commit().unwrap();
-    let force = async |member: &mut Stopped| {
-        member.force_new_group(|_| Ok::<_, ConsensusError>(Vec::new())).await.unwrap();
-    };
-    let node = Node::start_prepared(&net, 1, dir, &setup, force).await.unwrap();
-    let view = read(&node).await;
-    assert!(!has_file(&view, "unflushed") && view.check().unwrap().is_empty());
-    for kept in ["raft/damaged-1/log", "raft/damaged-2/log", "raft/damaged-2/state"] {
-        assert!(node.dir.path().join(kept).exists(), "{kept}");
-    }
+    let before = tables(&dir);
+    assert!(matches!(prepare(&dir).err(), Some(ConsensusError::BeyondRepair { .. })), "it has no copy");
+    assert_eq!(tables(&dir), before);
 }
 
 /// Gives the state's manifest the length that `cut` computes from its present one.
@@ -354,12 +326,13 @@ async fn truncated_manifest_costs_no_table() {
         assert!(refused.as_ref().is_some_and(ConsensusError::is_damage), "round {round}: {refused:?}");
         let healed = heal(1, &dir, &setup);
         assert!(matches!(healed, Err(ConsensusError::NeedsRepair { is_log_intact: false, .. })), "{healed:?}");
-        match Salvage::prepare(&options, &setup.files) {
-            Ok(salvage) => {
-                salvage.commit().unwrap();
+        match LossyRepair::prepare(&options, &setup.files) {
+            Ok(repair) => {
+                assert!(repair.is_outdated, "round {round}");
+                repair.commit().unwrap();
                 Stopped::open(options, context(&net)).await.unwrap();
             }
-            Err(error) => assert!(round > 0 && matches!(error, ConsensusError::BeyondRepair { .. }), "{error}"),
+            Err(error) => assert!(matches!(error, ConsensusError::BeyondRepair { .. }), "round {round}: {error}"),
         }
         assert_eq!(before.difference(&tables(&dir)).count(), 0, "round {round}");
     }
@@ -415,7 +388,7 @@ async fn truncated_manifest_costs_no_table_that_a_damaged_log_cannot_rebuild() {
         let options = options(NodeId(1), &dir, &setup);
         let refused = Stopped::open(options.clone(), context(&net)).await.err();
         assert!(refused.as_ref().is_some_and(ConsensusError::is_damage), "{damaged}: {refused:?}");
-        Salvage::prepare(&options, &setup.files).unwrap().commit().unwrap();
+        LossyRepair::prepare(&options, &setup.files).unwrap().commit().unwrap();
         Stopped::open(options, context(&net)).await.unwrap();
         assert_eq!(before.difference(&tables(&dir)).count(), 0, "{damaged}");
     }

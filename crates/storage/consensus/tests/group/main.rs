@@ -331,17 +331,22 @@ async fn member_without_log_fails_to_start() {
     let dir = node.stop().await;
     let files = Files::real();
 
-    files.rename(&dir.path().join("raft/vote"), &dir.path().join("moved")).unwrap();
-    let rejected = Node::start_in(&net, 1, clone_of(&dir), &setup).await.err();
+    let without = |names: &[&str]| {
+        let clone = clone_of(&dir);
+        names.iter().for_each(|name| files.remove(&clone.path().join(name)).unwrap());
+        clone
+    };
+    let rejected = Node::start_in(&net, 1, without(&["raft/vote", "raft/vote.copy"]), &setup).await.err();
     assert!(matches!(rejected, Some(ConsensusError::LogLost { .. })), "{rejected:?}");
-    files.rename(&dir.path().join("moved"), &dir.path().join("raft/vote")).unwrap();
 
-    let rejected = Node::start_in(&net, 2, clone_of(&dir), &setup).await.err();
+    let rejected = Node::start_in(&net, 2, without(&[]), &setup).await.err();
     assert!(matches!(rejected, Some(ConsensusError::ForeignDir { found: NodeId(1), .. })), "{rejected:?}");
 
-    files.remove(&dir.path().join("marker")).unwrap();
-    let rejected = Node::start_in(&net, 1, clone_of(&dir), &setup).await.err();
+    let rejected = Node::start_in(&net, 2, without(&["marker"]), &setup).await.err();
     assert!(matches!(rejected, Some(ConsensusError::MarkerLost { .. })), "{rejected:?}");
+
+    // The second copy of the vote, and the headers of the log, have what these files had.
+    Node::start_in(&net, 1, without(&["raft/vote", "marker"]), &setup).await.unwrap().stop().await;
 
     files.remove_dir_all(&dir.path().join("raft")).unwrap();
     let rejected = Node::start_in(&net, 1, dir, &setup).await.err();

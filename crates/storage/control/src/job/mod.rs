@@ -14,6 +14,7 @@
 mod progress;
 mod record;
 mod runner;
+mod secrets;
 pub mod shared;
 #[cfg(test)]
 mod tests;
@@ -34,6 +35,7 @@ pub use self::progress::Progress;
 use self::record::{Job, Open, RecordName, Report, Stage, current_request};
 pub use self::record::{Unfinished, get, is_open, list, open_values, unfinished};
 pub use self::runner::{Runner, RunnerOptions};
+pub use self::secrets::{NeedsSecret, Secrets};
 use crate::{By, State};
 
 /// Open jobs of one kind. Further requests are rejected.
@@ -62,8 +64,8 @@ pub trait JobKind: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// Returns what the job works on, by its user-visible name.
     fn subject(&self) -> String;
 
-    /// Returns whether the job's failure concerns only whoever started it, and so raises no alert.
-    fn is_dry_run(&self) -> bool {
+    /// Returns whether the job's failure raises no alert, as that of a dry run, which concerns only whoever started it.
+    fn is_quiet(&self) -> bool {
         false
     }
 
@@ -183,7 +185,7 @@ impl Jobs {
             stage: Stage::Queued,
             started: self.now(),
             ended: None,
-            is_dismissed: kind.is_dry_run(),
+            is_dismissed: kind.is_quiet(),
             held: BTreeSet::new(),
             must_finish: false,
         }

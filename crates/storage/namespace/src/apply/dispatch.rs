@@ -190,6 +190,7 @@ fn perform_registration(tx: &mut Transaction<'_>, registration: &Registration) -
         Registration::RemoveNode { node } => registry::remove_node(tx, *node),
         Registration::AddVolume { node, volume } => registry::add_volume(tx, *node, *volume),
         Registration::RemoveVolume { node, volume } => registry::remove_volume(tx, *node, *volume),
+        Registration::ReplaceNodeKey { node, key_fingerprint } => registry::replace_key(tx, *node, key_fingerprint),
         Registration::FormPool { replicas, groups, nodes } => registry::form_pool(tx, *replicas, *groups, nodes),
         Registration::AddSite(site) => site::add(tx, site),
         Registration::UpdateSite { site, organization, location, settings, credentials, modified } => {

@@ -103,6 +103,9 @@ fn registration_event(tx: &Transaction<'_>, registration: &Registration) -> Resu
             (Action::FormPool, format!("{groups} placement groups with {replicas} replicas on {} nodes", nodes.len()))
         }
         Registration::RemoveNode { node } => (Action::RemoveNode, node_name(tx, *node)?),
+        Registration::ReplaceNodeKey { node, .. } => {
+            (Action::AddNode, format!("{}: imported from its disks", node_name(tx, *node)?))
+        }
         Registration::AddVolume { node, volume } => {
             (Action::AddVolume, format!("{volume} on {}", node_name(tx, *node)?))
         }

@@ -226,13 +226,6 @@ impl Database {
         self.write(batch)
     }
 
-    /// Deletes one row, outside of any transaction.
-    pub fn delete(&self, family: Family, key: &[u8]) -> Result<()> {
-        let mut batch = WriteBatch::default();
-        batch.delete_cf(self.family(family), key);
-        self.write(batch)
-    }
-
     /// Returns a number that grows with every write, at the moment when the write becomes visible to new snapshots.
     pub fn sequence(&self) -> u64 {
         self.db.latest_sequence_number()
@@ -690,7 +683,9 @@ mod tests {
         let database = Database::open(dir.path()).unwrap();
         (0..3).for_each(|key| database.put(Family::Extent, &[key], &[1]).unwrap());
         database.flush().unwrap();
-        (0..2).for_each(|key| database.delete(Family::Extent, &[key]).unwrap());
+        let mut batch = WriteBatch::default();
+        (0..2).for_each(|key| batch.delete_cf(database.family(Family::Extent), [key]));
+        database.write(batch).unwrap();
         database.flush().unwrap();
         database.limit_compactions(Family::Extent, SHORT_COMPACTION_BYTES).unwrap();
         database.compact_deleted().unwrap();

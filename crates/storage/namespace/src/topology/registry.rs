@@ -52,6 +52,17 @@ pub fn remove_node(tx: &mut Transaction<'_>, id: NodeId) -> Result<Outcome, Fail
     Ok(Outcome::Done)
 }
 
+/// Replaces the key of a node.
+pub fn replace_key(tx: &mut Transaction<'_>, id: NodeId, key_fingerprint: &str) -> Result<Outcome, Failure> {
+    check_record_name(key_fingerprint)?;
+    let mut node = existing(tx, id)?;
+    tx.delete::<Names>(&Named::Fingerprint.key(&node.key_fingerprint));
+    key_fingerprint.clone_into(&mut node.key_fingerprint);
+    tx.put::<Names>(&Named::Fingerprint.key(key_fingerprint), &id.0);
+    tx.put::<Nodes>(&id, &node);
+    Ok(Outcome::Done)
+}
+
 /// Adds a volume to a node, unless it has it.
 pub fn add_volume(tx: &mut Transaction<'_>, id: NodeId, volume: VolumeId) -> Result<Outcome, Failure> {
     let mut node = existing(tx, id)?;

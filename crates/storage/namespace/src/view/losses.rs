@@ -106,6 +106,25 @@ pub struct LostPage {
 }
 
 impl View {
+    /// Returns the revision that last gave up a block; 0 if none has.
+    pub fn last_loss(&self) -> Revision {
+        self.progress.last_loss
+    }
+
+    /// Returns the extent with which a lost block of the file `lin` is restored. A block that has been given up is in no
+    /// placement group, so its extent names one of the pool that the placement rules demand.
+    pub fn extent_to_heal(&self, lin: Lin, mut extent: Extent) -> Result<Extent> {
+        // Caching the digest saves a search when the block is restored.
+        self.cache_digest(&extent)?;
+        if self.block_location(extent.block)? == Some(BlockLocation::Lost) {
+            let pool = self.pool_for_block(lin, extent.block)?;
+            if let Some(group) = self.placement_groups()?.into_iter().find(|group| group.pool == pool) {
+                extent.pg = group.id;
+            }
+        }
+        Ok(extent)
+    }
+
     /// Prepares the search for lost blocks. `volumes` are those whose data has not been given up, with their nodes.
     /// `uncopied` has the blocks that each volume awaits from another of its node, which lacks them.
     pub fn losses(

@@ -203,32 +203,6 @@ fn backup_advances_head_and_releases_old_base() {
 }
 
 #[test]
-fn salvage_that_loses_a_file_fails_the_open_job_and_makes_the_next_backup_full() {
-    let (mut fixture, _, policy) = prepared();
-    let directory = fixture.directory(Lin::ROOT, "directory");
-    fixture.file(directory, "kept");
-    fixture.store.flush().unwrap();
-    // Only the newest table has this file and the last version of its directory.
-    fixture.file(directory, "lost");
-    let first = back_up(&mut fixture, policy, None);
-    fixture.snapshot("monday");
-    let running = start(&mut fixture, policy).unwrap();
-
-    let salvaged = fixture.damage_and_salvage(&[namespace::Family::Inode], |bound| bound - 1);
-    let items: Vec<_> = salvaged.losses.iter().filter_map(|line| line.strip_prefix("  ")).collect();
-    assert_eq!(items, ["/directory/lost (also in the snapshot monday)", "/directory"]);
-    assert!(salvaged.has_diverged);
-    let view = fixture.view();
-    assert_eq!(fixture.names(&view, directory), ["kept"]);
-    assert_eq!(view.attributes(directory).unwrap().mode, 0o700);
-    assert!(matches!(view.job(running.id).unwrap().phase, JobPhase::Failed(_)));
-    let next = back_up(&mut fixture, policy, Some(1));
-    assert_eq!(next.base, None);
-    assert_ne!(next.set, first.set);
-    fixture.check();
-}
-
-#[test]
 fn deleted_base_makes_the_next_backup_start_a_set_but_not_a_full_one() {
     let (mut fixture, _, policy) = prepared();
     let first = back_up(&mut fixture, policy, None);

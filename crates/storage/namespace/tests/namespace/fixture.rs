@@ -1,10 +1,8 @@
 //! The test fixture: a store with its own log, and helpers that build operations.
 
 use bytes::Bytes;
-use namespace::{ClosedStore, Entry, Family, Results, Salvaged, Store, View};
+use namespace::{Entry, Results, Store, View};
 use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
-use rocksdb::{DB, Options};
-use runtime::Files;
 use tempfile::TempDir;
 use types::{
     Append, AttributeChanges, Attributes, Batch, BlockId, Change, Content, Create, Digest, Extent, FileKind, Lin, Name,
@@ -187,35 +185,6 @@ impl Fixture {
     pub fn names(&self, view: &View, lin: Lin) -> Vec<String> {
         let entries = view.read_directory(lin, None, 1000).unwrap();
         entries.into_iter().map(|entry| entry.name.to_string()).collect()
-    }
-
-    /// Flips a bit in one table of each family, and continues with the salvaged store. `below` picks the table and the byte.
-    pub fn damage_and_salvage(&mut self, families: &[Family], below: impl Fn(u64) -> u64) -> Salvaged {
-        /// An upper estimate of the bytes of a table that do not grow with its rows.
-        const OVERHEAD: u64 = 2000;
-        let [damaged, copy] = ["damaged", "copy"].map(|name| self.dir.path().join(format!("{name}-{}", self.index)));
-        self.store.checkpoint(&damaged).unwrap();
-        let reader = DB::open_cf_for_read_only(&Options::default(), &damaged, Family::ALL.map(Family::name), false);
-        let mut tables = reader.unwrap().live_files().unwrap();
-        tables.sort_by(|one, other| one.name.cmp(&other.name));
-        for family in families {
-            let tables: Vec<_> = tables.iter().filter(|table| table.column_family_name == family.name()).collect();
-            if tables.is_empty() {
-                continue;
-            }
-            let path = damaged.join(tables[below(tables.len() as u64) as usize].name.trim_start_matches('/'));
-            let mut bytes = Files::real().read(&path).unwrap();
-            // The rows come first.
-            let offset = below((bytes.len() as u64).saturating_sub(OVERHEAD) / 2 + 10);
-            bytes[offset as usize] ^= 1;
-            // The checkpoint shares its files with the store.
-            Files::real().write_atomic(&path, &bytes, 0o600).unwrap();
-        }
-        let salvaged = ClosedStore::open(&damaged).unwrap().salvage(&copy).unwrap();
-        self.store = Store::open(copy).unwrap();
-        self.check();
-        assert!(salvaged.is_usable, "{families:?}: {salvaged:?}");
-        salvaged
     }
 
     /// Checks every invariant of the store.

@@ -29,7 +29,7 @@ fn round_of(path: &str) -> Option<Round> {
         // Each start removes these. Their tables are hard links to those of the store.
         ["data", "raft", "state", dir, _] if dir.starts_with("checkpoint-") => return None,
         [.., name] if name.ends_with(".copy") => Round::Copies,
-        ["volume", "segments", _] => Round::Copies,
+        ["volume", "segments", _] | ["volume", "metadata", ..] => Round::Copies,
         ["data", "raft", "log", _] => Round::Log,
         ["data", "raft", "state", _, name] if name.ends_with(".sst") => Round::Tables,
         ["data", "raft", "state", _, name] if name.starts_with("MANIFEST") => Round::Manifest,
@@ -131,13 +131,13 @@ fn lone_node_repairs_a_flipped_bit_in_each_kind_of_file() {
     });
 }
 
-/// The repair of the log shortens it, so the state must then come from the other nodes.
+/// The repair of the log shortens it, so the state must then come from its copy.
 #[test]
 fn node_with_peers_repairs_a_flipped_bit_in_each_kind_of_file() {
     simulate(async || {
         let mut daemons = Daemons::start(3);
         daemons.form().await;
         survives(&mut daemons, &[Round::Small, Round::Copies, Round::Manifest, Round::Log, Round::Tables], false).await;
-        assert!(daemons.log(0).contains("fetching it again from the other nodes"));
+        assert!(daemons.log(0).contains("from its copy on a volume"));
     });
 }

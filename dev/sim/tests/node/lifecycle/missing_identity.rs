@@ -21,6 +21,7 @@ fn missing_identity_blocks_bootstrap_and_join_until_restored() {
         let identity = home.join("disk/data/identity.toml");
         let log = home.join("disk/data/raft");
         files.rename(&identity, &home.join("identity")).unwrap();
+        files.remove(&identity.with_added_extension("copy")).unwrap();
 
         daemons.spawn(0);
         let client = daemons.client(0).await;

@@ -6,11 +6,13 @@ use std::path::{Path, PathBuf};
 use types::problem::{Action, Means, Remedy, Span};
 
 /// The sources, besides those of the CLI and the console, whose strings may advise a command. Only a shell or a log shows them.
-const SHELL_ONLY: [&str; 11] = [
+const SHELL_ONLY: [&str; 13] = [
     "client/vfs/src/file/lock.rs",
     "programs/node/src/error.rs",
     "programs/node/src/lifecycle/first_start.rs",
     "programs/node/src/lifecycle/force.rs",
+    "programs/node/src/lifecycle/import_disks/disks.rs",
+    "programs/node/src/lifecycle/import_disks/mod.rs",
     "programs/node/src/lifecycle/repair.rs",
     "storage/blockstore/src/volumes/claim.rs",
     "storage/cluster/src/format_level/conversion.rs",

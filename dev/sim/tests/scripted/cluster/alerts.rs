@@ -288,7 +288,7 @@ fn dying_disk_of_a_lone_node_is_one_message_that_names_the_disk_the_files_and_th
         assert!(sent.contains("\nHoldfast on n1\n"), "{sent}");
         assert_plain(&sent);
         let remedies = alert(&cli, "disk_failed").unwrap()["remedies"].clone();
-        assert_eq!([&remedies[0]["action"], &remedies[1]["action"]], ["remount_disk", "replace_disk_accepting_loss"]);
+        assert_eq!([&remedies[0]["action"], &remedies[1]["action"]], ["remount_disk", "refill_disk"]);
         let status = cli.run_json("status").rows().remove(0);
         assert!(backed_up.is_string() && status["exposure"][0]["recovery_point"] == backed_up, "{status}");
     });

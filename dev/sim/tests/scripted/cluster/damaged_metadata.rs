@@ -13,19 +13,19 @@ use super::runbooks::{assert_refused, put};
 use crate::support::files_under;
 use crate::support::runbooks::{assert_stored, start, stop};
 
-fn flip_bit(path: &Path, at: usize) {
+pub fn flip_bit(path: &Path, at: usize) {
     let byte = fs::read(path).unwrap()[at];
     fs::File::options().write(true).open(path).unwrap().write_all_at(&[byte ^ 1], at as u64).unwrap();
 }
 
 /// Damages the first entry of a node's log that names a file.
-fn damage_entry(cluster: &Cluster, node: usize, name: &str) {
+pub fn damage_entry(cluster: &Cluster, node: usize, name: &str) {
     let segment = files_under(&cluster.path(&format!("n{node}/data/raft/log"))).pop().unwrap();
     flip_bit(&segment, find(&fs::read(&segment).unwrap(), name.as_bytes()).unwrap());
 }
 
 #[track_caller]
-fn until_stored(cluster: &Cluster, node: usize, name: &str) {
+pub fn until_stored(cluster: &Cluster, node: usize, name: &str) {
     let cli = cluster.cli(node);
     eventually(&format!("node {node} to serve {name}"), || cli.try_ok(&format!("fs cat /{name}")).is_ok());
     assert_stored(&cli, name);
@@ -76,6 +76,11 @@ pub fn store_and_shorten_logs(cluster: &mut Cluster, nodes: &[usize]) {
     }
 }
 
+/// Leaves a node that is stopped without the copy that would repair it.
+pub fn remove_copy(cluster: &Cluster, node: usize) {
+    let _removed = fs::remove_dir_all(cluster.path(&format!("n{node}/volume/metadata")));
+}
+
 fn has_given_up_state(cluster: &Cluster, node: usize) -> bool {
     cluster.path(&format!("n{node}/data/raft/damaged/state")).exists()
 }
@@ -101,6 +106,7 @@ fn damaged_voters_keep_their_states_until_one_has_verified_its_own() {
         stop(&mut cluster, &[1]);
         // The running nodes know nothing of their damage.
         let [_, _, third] = [1, 2, 3].map(|node| damage_family(&cluster, node, "extent"));
+        (1..=3).for_each(|node| remove_copy(&cluster, node));
         start(&mut cluster, &[1]);
         (1..=3).for_each(|node| until_damage_is_reported(&cluster, node));
         sleep(Duration::from_secs(5));
@@ -124,6 +130,7 @@ fn voter_that_cannot_start_on_its_damaged_state_gives_it_up() {
         store_and_shorten_logs(&mut cluster, &[1]);
         stop(&mut cluster, &[1]);
         damage_family(&cluster, 1, "dentry");
+        remove_copy(&cluster, 1);
         // The node must read the damaged table to apply this.
         eventually("a change", || cluster.cli(2).try_ok("fs mv /precious /moved").is_ok());
         cluster.cli(2).ok("fs mv /moved /precious");
@@ -143,6 +150,7 @@ fn voter_of_two_nodes_is_repaired_with_the_copy_of_the_other() {
         cluster.cli(1).ok("fs mkdir /unreplicated");
         stop(&mut cluster, &[1]);
         damage_family(&cluster, 1, "extent");
+        remove_copy(&cluster, 1);
         assert_refused(&mut cluster, 1, "--repair", "another node may have");
 
         start(&mut cluster, &[1]);
@@ -162,6 +170,7 @@ fn unrelated_failure_costs_no_damaged_state() {
         store_and_shorten_logs(&mut cluster, &[1, 2]);
         stop(&mut cluster, &[1, 2, 3]);
         damage_family(&cluster, 1, "extent");
+        remove_copy(&cluster, 1);
         cluster.node(1).set_variable(node::RESTART_VARIABLE, "1");
         start(&mut cluster, &[1]);
         eventually("the postponement", || cluster.node(1).log().contains("keeping the damaged state"));
@@ -184,6 +193,7 @@ fn voter_takes_no_state_from_a_learner_with_another_key() {
         store_and_shorten_logs(&mut cluster, &[1]);
         stop(&mut cluster, &[1]);
         damage_family(&cluster, 1, "extent");
+        remove_copy(&cluster, 1);
         let path = cluster.path("n1/data/member-keys");
         fs::write(&path, fs::read_to_string(&path).unwrap().replace("\n2 ", "\n2 0")).unwrap();
         cluster.node(1).set_variable(node::RESTART_VARIABLE, "1");

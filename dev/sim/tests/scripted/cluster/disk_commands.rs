@@ -3,10 +3,14 @@
 use std::fs;
 use std::time::Duration;
 
+use client::{Client, Options};
+use runtime::Tasks;
 use serde_json::Value;
 use sim::cluster::patient::eventually;
-use sim::cluster::{Cli, Cluster, simulate, sleep, world};
+use sim::cluster::{Cli, Cluster, Runtime, simulate, sleep, world};
 use sim::disk::{Device, Timing};
+use types::{Create, FileKind, Lin, Name, NewInode};
+use wire::Endpoint;
 
 use crate::support::{PROMPT_ALERTS, Webhook, write_random};
 
@@ -168,6 +172,39 @@ fn replacement_survives_a_cancellation_and_a_restart() {
         cli.ok("fs get -r /data DIR/read");
         let read = |tree: &str, number| fs::read(cluster.path(&format!("{tree}/{number}/file"))).unwrap();
         assert!((0..12).all(|number| read("read", number) == read("data", number)));
+    });
+}
+
+#[test]
+fn replacement_keeps_the_blocks_of_a_file_that_is_still_being_written() {
+    simulate(|| {
+        let mut cluster = Cluster::formed(1).unwrap();
+        let cli = cluster.cli(1);
+        fs::create_dir(cluster.path("n1/new")).unwrap();
+        write_random(&cluster.path("slow"), 40 * MIB);
+        let content = fs::read(cluster.path("slow")).unwrap();
+        let node = Endpoint::Unix(cluster.node(1).socket());
+        let runtime = Runtime::on(cluster.node(1).machine());
+        let (session, writer) = runtime.block_on(async {
+            let client = Client::connect(Options::new(vec![node], Tasks::new("test"))).await.unwrap();
+            let session = client.open_session("slow").await.unwrap();
+            let file = Create::new(Lin::ROOT, Name::new("slow").unwrap(), NewInode::new(FileKind::File, 0o644));
+            let mut writer = session.write_file(file);
+            Box::pin(writer.write(0, &content)).await.unwrap();
+            (session, writer)
+        });
+        eventually("the first blocks", || stored(&cli, "n1/volume") > MIB);
+        cli.ok("disk replace n1 DIR/n1/volume DIR/n1/new --detach");
+        eventually("the removal", || disk(&cli, "n1/volume").is_null());
+        sleep(Duration::from_secs(5));
+
+        runtime.block_on(async move {
+            Box::pin(writer.finish()).await.unwrap();
+            session.close().await.unwrap();
+        });
+        cli.ok("job wait disk-replace-1");
+        assert_closed(&cli, "n1/volume");
+        assert!(cli.bytes("fs cat /slow") == content);
     });
 }
 

@@ -20,6 +20,7 @@ mod idle;
 mod large_directories;
 mod links;
 mod membership;
+mod metadata_copies;
 mod placement;
 mod power;
 mod rebuild;

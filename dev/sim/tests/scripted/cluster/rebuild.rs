@@ -8,6 +8,7 @@ use sim::cluster::{Cluster, simulate, sleep, world};
 use sim::disk::{Device, Timing};
 
 use super::erasure::corrupt;
+use crate::support::runbooks::until_copies;
 use crate::support::write_random;
 
 const MIB: u64 = 1 << 20;
@@ -153,6 +154,8 @@ fn scrub_is_sequential_and_measured() {
         let cli = cluster.cli(1);
         write_random(&cluster.path("file"), 7 << 20);
         cli.ok("fs put DIR/file /file");
+        until_copies(&cli, 1);
+        sleep(Duration::from_secs(5));
         let device = cluster.nodes()[0].machine().device("volume");
         device.set_timing(Timing::HDD.with_rate(RATE));
         cli.ok("pool scrub");

@@ -1,9 +1,10 @@
 //! Restores into a lone node whose data disk has died (docs/protocols/protection-backups.md#unreadable-files).
 
 use std::fs;
+use std::time::Duration;
 
 use sim::cluster::patient::{eventually, wait_for};
-use sim::cluster::{Cli, Cluster, simulate};
+use sim::cluster::{Cli, Cluster, simulate, sleep};
 use site::Operation;
 
 use super::DEADLINE;
@@ -79,6 +80,115 @@ fn overwrite_replaces_files_that_were_given_up_and_no_snapshot_brings_them_back(
 
         assert_eq!(cli.run_json("snapshot rollback saved /data").last_row()["failed"], 2);
         assert_readable(&cli, "/data");
+    });
+}
+
+#[track_caller]
+fn until_green(cli: &Cli) {
+    wait_for("a healthy cluster", DEADLINE, || cli.try_ok("cluster status --check").map_err(|_| cli.run("status")))
+        .unwrap();
+}
+
+#[test]
+fn one_step_refills_a_dead_disk_and_names_what_the_backup_lacks() {
+    simulate(|| {
+        let (cluster, cli, _bucket) = backed_up(9 << 20);
+        write_random(&cluster.path("unsaved"), 50_000);
+        cli.ok("fs put DIR/unsaved /data/unsaved");
+        destroy_disk(&cluster);
+        fs::create_dir(cluster.path("n1/new")).unwrap();
+        cli.fails("disk replace 1 DIR/n1/volume DIR/n1/new --kit DIR/passphrase", "kit");
+        assert_eq!(cli.rows("disk list").len(), 1);
+
+        // The nodes have the bucket's key, so the command needs none.
+        let report = cli.exits(10, "disk replace 1 DIR/n1/volume DIR/n1/new --kit DIR/kit");
+        let report = report.assert_stdout("/data/unsaved: the backups lack").assert_stdout("1 damaged file left");
+        assert!(!report.text().contains("/data/large"), "{report}");
+        assert_readable(&cli, "/data");
+        assert!(cli.bytes("fs cat /data/large --at saved") == fs::read(cluster.path("large")).unwrap());
+        cli.run("status").assert_stdout("blocks_lost");
+
+        cli.ok("fs rm /data/unsaved");
+        until_green(&cli);
+        assert_next_backup_is_sound(&cli);
+    });
+}
+
+#[test]
+fn healing_fails_if_the_replacement_is_cancelled() {
+    simulate(|| {
+        let (cluster, cli, _bucket) = backed_up(1 << 20);
+        destroy_disk(&cluster);
+        fs::create_dir(cluster.path("n1/new")).unwrap();
+        cli.all_ok(&["disk replace n1 DIR/n1/volume DIR/n1/new --kit DIR/kit --detach", "job cancel disk-replace-1"]);
+        cli.fails("job wait heal-1", "has been given up");
+    });
+}
+
+#[test]
+fn healing_that_a_restart_has_interrupted_says_how_to_go_on() {
+    simulate(|| {
+        let (mut cluster, cli, bucket) = backed_up(1 << 20);
+        destroy_disk(&cluster);
+        fs::create_dir(cluster.path("n1/new")).unwrap();
+        bucket.refuse(|request| (request.operation == Operation::GetRange).then_some(Refusal::Stalled));
+        cli.ok("disk replace n1 DIR/n1/volume DIR/n1/new --kit DIR/kit --detach");
+        cluster.node(1).kill().unwrap();
+        bucket.accept_all();
+        cluster.node(1).start().unwrap();
+        cluster.wait_until_ready().unwrap();
+        cli.fails("job wait heal-1", "holdfast repo heal --site cloud");
+        cli.all_ok(&["job wait disk-replace-1", &format!("repo heal {KIT}")]);
+        assert_readable(&cli, "/data");
+        until_green(&cli);
+    });
+}
+
+#[test]
+fn accepted_loss_is_not_green_while_a_backup_may_have_a_current_file() {
+    simulate(|| {
+        let (cluster, cli, bucket) = backed_up(1 << 20);
+        let status = || cli.run("cluster status").text();
+        destroy_disk(&cluster);
+        replace_disk(&cluster);
+        bucket.refuse(|_| Some(Refusal::Stalled));
+        accept_loss(&cli);
+        assert!(status().contains("site cloud may have data"), "{}", status());
+        bucket.accept_all();
+        eventually("the search", || status().contains("site cloud have data"));
+
+        cli.ok("fs rm /data/small");
+        sleep(Duration::from_secs(20));
+        assert!(status().contains("files_restorable"), "the other file is still unreadable: {}", status());
+        cli.ok("fs rm /data/large");
+        until_green(&cli);
+    });
+}
+
+#[test]
+fn disk_that_returns_after_its_loss_was_accepted_brings_back_the_files_that_are_left() {
+    simulate(|| {
+        let (cluster, cli, _bucket) = backed_up(1 << 20);
+        write_random(&cluster.path("unsaved"), 50_000);
+        cli.all_ok(&[
+            "fs put DIR/unsaved /data/unsaved",
+            "fs put DIR/unsaved /data/deleted",
+            "fs put DIR/small /data/replaced",
+        ]);
+        fs::rename(cluster.path("n1/volume"), cluster.path("pulled")).unwrap();
+        eventually("the disk to fail", || cli.rows("disk list")[0]["state"] == "failed");
+        replace_disk(&cluster);
+        accept_loss(&cli);
+        cli.all_ok(&["job wait disk-replace-1", "fs rm /data/deleted", "fs put DIR/large /data/replaced"]);
+
+        cli.ok("disk add DIR/pulled");
+        eventually("the files", || cli.run("fs damaged").text().contains("no file is known"));
+        until_green(&cli);
+        assert!(cli.bytes("fs cat /data/unsaved") == fs::read(cluster.path("unsaved")).unwrap());
+        assert_readable(&cli, "/data");
+        assert!(cli.bytes("fs cat /data/replaced") == fs::read(cluster.path("large")).unwrap());
+        cli.fails("fs stat /data/deleted", "deleted");
+        cli.all_ok(&["fs damaged", "fsck"]);
     });
 }
 

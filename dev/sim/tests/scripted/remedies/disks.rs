@@ -11,6 +11,7 @@ use wire::AlertCode;
 
 use super::admin::{Admin, MIB, ONE_BLOCK, SHORT_TICKS, form, form_with_spares, jump_clocks, restart};
 use crate::cluster::runbooks::corrupt_replica;
+use crate::support::runbooks::until_copies;
 use crate::support::runbooks::{start, stop};
 
 const CODE_AT_ONCE: &str = "pool set default --erasure 2+1 --erasure-after 0s";
@@ -74,6 +75,27 @@ pub fn lost_blocks_are_healed_or_given_up() {
     alert.assert_cured(|| admin.succeeds("cluster status --check") && admin.succeeds("fsck") && admin.can_write());
 }
 
+pub fn dead_disk_is_refilled_from_the_backup() {
+    let (cluster, admin) = form(1, "");
+    admin.protect_on_disk("");
+    unmount(&cluster, 1);
+    let alert = admin.is_advised(AlertCode::DiskFailed, Action::RefillDisk);
+    alert.run_with(Action::RefillDisk, &[("NEW", &admin.new_dir("n1/new")), ("FILE", &admin.path("kit"))]);
+    alert.assert_cured(|| admin.can_read("first") && admin.succeeds("cluster status --check"));
+}
+
+pub fn files_that_were_given_up_are_healed() {
+    let (cluster, admin) = form(1, "");
+    admin.protect_on_disk("");
+    unmount(&cluster, 1);
+    let disk = admin.is_advised(AlertCode::DiskFailed, Action::ReplaceDiskAcceptingLoss);
+    disk.run_with(Action::ReplaceDiskAcceptingLoss, &[("NEW", &admin.new_dir("n1/new"))]);
+    admin.sees(AlertCode::BlocksLost).run(Action::AcceptLoss);
+    let alert = admin.sees(AlertCode::FilesRestorable);
+    alert.run(Action::HealFromSite);
+    alert.assert_cured(|| admin.can_read("first") && admin.succeeds("cluster status --check"));
+}
+
 pub fn corrupt_replicas_are_repaired() {
     let (mut cluster, admin) = form(3, "");
     admin.put("first", ONE_BLOCK);
@@ -131,6 +153,16 @@ pub fn full_disk_gets_another_or_loses_files() {
     let alerts = fill();
     alerts[0].run_with(Action::AddDisk, &[("DIR", &admin.new_dir("n1/second"))]);
     alerts.into_iter().for_each(|alert| alert.assert_cured(|| admin.try_put("more", 2 * MIB)));
+}
+
+pub fn copy_of_the_metadata_gets_another_disk() {
+    let (cluster, admin) = form(1, "");
+    until_copies(&cluster.cli(1), 1);
+    admin.all_ok(&[&format!("disk add {}", admin.new_dir("n1/second"))]);
+    fs::write(cluster.path("n1/second/metadata"), "in the way of the directory").unwrap();
+    let alert = admin.sees(AlertCode::MetadataNotCopied);
+    alert.run_with(Action::AddDisk, &[("DIR", &admin.new_dir("n1/third"))]);
+    alert.assert_cured(|| admin.row("cluster status")["survival"]["metadata_copies"] == 2);
 }
 
 pub fn full_data_directory_gets_space() {

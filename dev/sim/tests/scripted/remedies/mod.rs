@@ -48,7 +48,7 @@ remedy_tests! {
         nodes::node_returns_or_is_removed: NodeDown, UnderReplicated, NodeCatchingUp, NodeNotInService;
         nodes::lone_node_gets_two_others: DisksNotMirrored, TwoNodes, TooFewNodes;
         nodes::diverged_node_is_removed: NodeDiverged;
-        nodes::damaged_metadata_is_repaired: MetadataDamaged;
+        nodes::damaged_metadata_is_recovered: MetadataDamaged;
         nodes::reverted_metadata_is_put_back_or_accepted: MetadataReverted;
         nodes::skewed_clock_is_corrected: ClockSkewed;
         nodes::time_is_corrected_accepted_or_set_back: ClockJumped, ClusterTimeAhead;
@@ -63,10 +63,12 @@ remedy_tests! {
         disks::only_disk_is_mounted_again: DataUnreadable, PoolUnwritable;
         disks::failed_disk_is_mounted_again_or_replaced: DiskFailed;
         disks::lost_blocks_are_healed_or_given_up: BlocksLost;
+        disks::files_that_were_given_up_are_healed: FilesRestorable;
         disks::corrupt_replicas_are_repaired: BlocksCorrupt;
         disks::stalled_disk_gets_a_new_cable: DiskStalled;
         disks::slow_disk_is_replaced: DiskSlow;
         disks::full_disk_gets_another_or_loses_files: VolumeFull, VolumeNearlyFull;
+        disks::copy_of_the_metadata_gets_another_disk: MetadataNotCopied;
         disks::full_data_directory_gets_space: DataDirFull, DataDirNearlyFull;
         disks::replicas_get_a_disk_with_space: NoSpaceForReplicas;
         disks::conversion_gets_a_disk_with_space: ConversionWaiting;
@@ -119,6 +121,12 @@ remedy_tests! {
         SiteMoved: "It is a notice that ends by itself, so that an intruder cannot end it.";
         SmbUnavailable: "It needs Samba, so the tests of real SMB shares provoke it and follow its remedy.";
     }
+}
+
+/// The table has this alert's other remedies.
+#[test]
+fn dead_disk_is_refilled_from_the_backup() {
+    simulate(|| alert::check_cures(&[AlertCode::DiskFailed], disks::dead_disk_is_refilled_from_the_backup));
 }
 
 /// No remedy ends these alerts, but they must be as well worded as the others.

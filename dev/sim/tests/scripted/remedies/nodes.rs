@@ -20,7 +20,7 @@ use wire::AlertCode;
 use super::admin::{Admin, DEADLINE, ONE_BLOCK, form, form_with_spares, jump_clocks, restart};
 use super::alert::Alert;
 use crate::cluster::alert_codes::write_certificate;
-use crate::cluster::damaged_metadata::{damage_family, store_and_shorten_logs};
+use crate::cluster::damaged_metadata::{damage_family, remove_copy, store_and_shorten_logs};
 use crate::cluster::format_level::plant_record;
 use crate::cluster::rollbacks::{copy, write_after_copy_in_open_session};
 use crate::support::plant_dangling_xattr;
@@ -130,18 +130,24 @@ pub fn diverged_node_is_removed() {
     alert.assert_cured(|| admin.survives(2) && admin.succeeds("fsck") && admin.can_read("first"));
 }
 
-pub fn damaged_metadata_is_repaired() {
+pub fn damaged_metadata_is_recovered() {
     let (mut cluster, admin) = form(1, "");
+    admin.protect_on_disk("");
     store_and_shorten_logs(&mut cluster, &[1]);
     stop(&mut cluster, &[1]);
     damage_family(&cluster, 1, "extent");
+    remove_copy(&cluster, 1);
     start(&mut cluster, &[1]);
     let alert = admin.sees(AlertCode::MetadataDamaged);
     stop(&mut cluster, &[1]);
+    fs::rename(cluster.path("n1/data"), cluster.path("n1/damaged")).unwrap();
     start_as_advised(&alert, Action::RepairMetadata, &mut cluster);
-    eventually("the repair to end", || !cluster.node(1).is_running());
-    start(&mut cluster, &[1]);
-    alert.assert_cured(|| admin.succeeds("fsck") && admin.can_write());
+    admin.all_ok(&[
+        "cluster init --bootstrap-expect 1 --name recovered",
+        "cluster status --wait",
+        "cluster recover --kit DIR/kit",
+    ]);
+    alert.assert_cured(|| admin.succeeds("fsck") && admin.can_read("first") && admin.can_write());
 }
 
 pub fn reverted_metadata_is_put_back_or_accepted() {

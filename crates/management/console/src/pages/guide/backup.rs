@@ -1,9 +1,11 @@
 //! The step that adds a site, has its kit saved, and has the node protect all files there.
 
+use std::time::Duration;
+
 use axum::Form;
 use axum::extract::Multipart;
 use maud::{Markup, html};
-use types::Site;
+use types::{Policy, Site};
 
 use super::BACKUP;
 use crate::form::Fields;
@@ -11,6 +13,8 @@ use crate::pages::sites::{add, kit};
 use crate::{Page, PageError, PageResult, Result, ui};
 
 pub const START_PATH: &str = "/guide/backup/start";
+/// The interval of the continuous protection that the step offers.
+const CONTINUOUS: Duration = Duration::from_secs(60);
 const SITE_NAME: &str = "cloud";
 
 pub async fn show(page: Page) -> PageResult {
@@ -29,7 +33,7 @@ pub async fn add_site(page: Page, Form(fields): Form<Fields>) -> PageResult {
 }
 
 pub async fn start(page: Page, upload: Multipart) -> PageResult {
-    let fields = Fields::read_upload(upload, &["kit"]).await?;
+    let fields = Fields::read_upload(upload, &["kit", "continuous"]).await?;
     match Box::pin(protect(&page, &fields)).await {
         Ok(notice) => Ok(page.redirect(BACKUP.next(), notice)),
         Err(error) => render(&page, &fields.rejected(error)).await,
@@ -43,7 +47,16 @@ async fn protect(page: &Page, fields: &Fields) -> Result<&'static str> {
     if !site.state.kit_exported {
         kit::confirm_saved(page, &site, fields).await?;
     }
-    Ok(if client.protect("/", site.id, page.zone_name()).await?.is_new_policy {
+    let protection = client.protect("/", site.id, page.zone_name()).await?;
+    let Policy { mut spec, modified, .. } = protection.policy;
+    let is_continuous = fields.is_checked("continuous");
+    if is_continuous && spec.continuous.is_none() {
+        spec.continuous = Some(CONTINUOUS);
+        client.update_policy(spec, modified).await?;
+    }
+    Ok(if is_continuous {
+        "A backup has started. After it, changes are sent every minute."
+    } else if protection.is_new_policy {
         "The first backup has started. All files will be backed up every night."
     } else {
         "A backup has started. A policy for all files existed already, and is unchanged."
@@ -72,5 +85,12 @@ async fn render(page: &Page, fields: &Fields) -> PageResult {
 
 fn start_form(page: &Page, site: &Site, fields: &Fields) -> Markup {
     let kit = html! { @if !site.state.kit_exported { (kit::upload_control(site, fields)) } };
-    page.upload_form(START_PATH, html! { (fields.error(page)) (kit) button.primary { "Back up every night" } })
+    let controls = html! {
+        (fields.error(page))
+        (kit)
+        (fields.checkbox("continuous", "Also send changes every minute"))
+        p.muted { "A failed data disk then costs about a minute of work instead of a day's. Your provider charges for more requests." }
+        button.primary { "Back up every night" }
+    };
+    page.upload_form(START_PATH, controls)
 }

@@ -65,7 +65,8 @@ async fn render(page: &Page, step: Step, fields: &Fields) -> PageResult {
     let volumes = own_volumes(&status);
     let unused = page.api().nodes().list_unused_disks(v1::ListUnusedDisksRequest::default()).await?.into_inner().disks;
     let choices = html! {
-        p { "Choose the disks to add. One server keeps one copy of each file, so use RAID to outlast the failure of a disk." }
+        p { "Choose the disks to add. They also keep all that is needed to outlast the loss of the system's disk." }
+        p { "One server keeps one copy of each file. If a data disk fails, only RAID or more servers protect what was written since the last backup." }
         @for disk in &unused { (choice(fields, disk)) }
         @if let [first] = volumes[..] { (fields.checkbox(&replace_checkbox(first), &format!("Use them instead of {}", first.dir))) }
     };

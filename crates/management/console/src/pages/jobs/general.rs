@@ -53,6 +53,7 @@ pub async fn show(page: Page, name: &JobName) -> PageResult {
     let body = html! {
         (verdict(&page, &job, &restore))
         (recovery_notes(&page, &restore))
+        (crate::pages::heal::outcome(&job))
         @for warning in &restore.warnings { (ui::alert(Tone::Warn, problem::note(&page, warning))) }
         section.card { (facts(&job, &restore)) (buttons(&page, &job, &restore)) }
         @if !job.problems.is_empty() { (problems(&page, &job)) }

@@ -4,14 +4,16 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
+use client::printable;
 use serde_json::json;
 use types::DiskClass;
 use wire::{AlertCode, v1};
 
 use crate::commands::cluster::drain::Drain;
 use crate::commands::examples;
-use crate::ui::{Row, row, text};
+use crate::commands::protection::site::site_of_kit;
+use crate::ui::{Output, Row, row, text};
 use crate::{CliError, Invocation, Result};
 
 /// Disk commands.
@@ -35,24 +37,8 @@ pub enum Command {
     /// Add a new disk, give it the replicas of an old one that works or has failed, and remove the old one
     ///
     /// This is a job, which continues if the command is interrupted. After `job cancel`, both disks stay in service.
-    #[command(after_help = examples(&["holdfast disk replace nas-2 /srv/disk3 /srv/new"]))]
-    Replace {
-        /// Name or ID of the node
-        node: String,
-        /// Directory or UUID of the old disk, as shown by `disk list`
-        old: String,
-        /// Absolute path of an empty directory on the new disk; over the network, its mount point
-        new: String,
-        /// Class of the new disk, instead of the detected one: ssd or hdd
-        #[arg(long)]
-        class: Option<DiskClass>,
-        /// Proceed even if the old disk has failed and had the only replica of some blocks, or a hold keeps blocks
-        #[arg(long)]
-        accept_loss: bool,
-        /// Return once the job has started
-        #[arg(long)]
-        detach: bool,
-    },
+    #[command(after_help = examples(&["holdfast disk replace nas-2 /srv/disk3 /srv/new", "holdfast disk replace 1 /srv/disk1 /srv/new --kit nas.kit"]))]
+    Replace(Replace),
     /// Move all replicas off a disk, whether it works or has failed, and remove it from its node
     ///
     /// The retirement continues if this command is interrupted; cancel it with `node resume`.
@@ -71,6 +57,29 @@ pub enum Command {
     },
 }
 
+/// Arguments of `disk replace`.
+#[derive(Debug, Args)]
+pub struct Replace {
+    /// Name or ID of the node
+    node: String,
+    /// Directory or UUID of the old disk, as shown by `disk list`
+    old: String,
+    /// Absolute path of an empty directory on the new disk; over the network, its mount point
+    new: String,
+    /// Class of the new disk, instead of the detected one: ssd or hdd
+    #[arg(long)]
+    class: Option<DiskClass>,
+    /// Recovery kit of a site: give up the old disk if it has failed, bring back from the backups what only it had, and name the files that they lack
+    #[arg(long, value_name = "FILE")]
+    kit: Option<PathBuf>,
+    /// Proceed even if the old disk has failed and had the only replica of some blocks, or a hold keeps blocks
+    #[arg(long)]
+    accept_loss: bool,
+    /// Return once the job has started
+    #[arg(long)]
+    detach: bool,
+}
+
 pub async fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
     match command {
         Command::List => {
@@ -82,28 +91,76 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
             invocation.output.table(&[identity, usage, hardware].concat(), rows)
         }
         Command::Add { dir, class } => add(dir, class, invocation).await,
-        Command::Replace { node, old, new, class, accept_loss, detach } => {
-            let client = invocation.connect().await?;
-            let status = client.status().await?;
-            let node = super::node::resolve(&status, &node)?;
-            let volume = resolve(&status, node, &old)?;
-            let disk_class = class.map(|class| class.to_string());
-            let request = v1::ReplaceVolumeRequest { node, volume, dir: new.clone(), disk_class, accept_loss };
-            let job = client.replace_volume(request).await?;
-            let device = |path: &str| Path::new(path).metadata().ok().map(|found| found.dev());
-            if device(&format!("{new}/volume")) == device("/") {
-                let advice = "if its disk should be mounted there, stop this with `holdfast job cancel`";
-                invocation.output.warn(format!("{new} is on the root file system: {advice}"));
-            }
-            if accept_loss {
-                invocation.output.warn("afterwards, `holdfast fs damaged` lists the files that lost data");
-            }
-            Box::pin(super::job::follow(&job, detach, &client, &mut invocation.output)).await
-        }
+        Command::Replace(replace) => Box::pin(replace.run(invocation)).await,
         Command::Remove { node, disk, accept_loss, detach } => {
             retire(&node, disk, accept_loss, !detach, invocation).await
         }
     }
+}
+
+impl Replace {
+    async fn run(self, invocation: &mut Invocation) -> Result<()> {
+        let Self { node, old, new, class, kit, accept_loss, detach } = self;
+        let client = invocation.connect().await?;
+        let output = &mut invocation.output;
+        let status = client.status().await?;
+        let node = super::node::resolve(&status, &node)?;
+        let volume = resolve(&status, node, &old)?;
+        let kit = match kit {
+            Some(file) => Some(site_of_kit(&client, &file).await?.1),
+            None => None,
+        };
+        let accept_loss = accept_loss || (kit.is_some() && status.has_failed(node, &volume));
+        let disk_class = class.map(|class| class.to_string());
+        let request = v1::ReplaceVolumeRequest { node, volume, dir: new.clone(), disk_class, accept_loss };
+        let job = client.replace_volume(request).await?;
+        let device = |path: &str| Path::new(path).metadata().ok().map(|found| found.dev());
+        if device(&format!("{new}/volume")) == device("/") {
+            let advice = "if its disk should be mounted there, stop this with `holdfast job cancel`";
+            output.warn(format!("{new} is on the root file system: {advice}"));
+        }
+        let Some(kit) = kit else {
+            if accept_loss {
+                output.warn("afterwards, `holdfast fs damaged` lists the files that lost data");
+            }
+            return Box::pin(super::job::follow(&job, detach, &client, output)).await;
+        };
+        let private_key = kit.private.expose().to_vec().into();
+        let healing = client.heal(v1::HealRequest { private_key, after_job: Some(job.name.clone()) }).await?;
+        Box::pin(super::job::follow(&job, detach, &client, output)).await?;
+        Box::pin(super::job::follow(&healing, detach, &client, output)).await
+    }
+}
+
+/// Prints the report of a job that has healed lost blocks, and fails if some files still lack data.
+pub fn print_healed(job: &v1::Job, report: &v1::HealReport, output: &mut Output) -> Result<()> {
+    let v1::HealReport { healed_blocks, healed_bytes, damaged_files, damaged_paths } = report;
+    for path in damaged_paths {
+        let line = format!("{}: the backups lack some of its data", printable(path));
+        output.result(line, &json!({ "path": text::name(path), "healed": false }))?;
+    }
+    let (blocks, bytes) = (text::plural(*healed_blocks, "block"), text::bytes(*healed_bytes));
+    let line = format!(
+        "healed {blocks} ({bytes}) from site {}; {} left",
+        job.subject,
+        text::plural(*damaged_files, "damaged file")
+    );
+    let value = json!({
+        "job": job.name,
+        "site": job.subject,
+        "blocks_healed": healed_blocks,
+        "bytes_healed": healed_bytes,
+        "damaged_files": damaged_files,
+    });
+    output.result(line, &value)?;
+    if *healed_blocks > 0 {
+        output.line("the status and the list of damaged files may take a minute to show this")?;
+    }
+    if *damaged_files == 0 {
+        return Ok(());
+    }
+    output.line("`holdfast fs damaged` lists them all. A journal or an older backup may have a version to restore")?;
+    Err(CliError::DamageFound { findings: *damaged_files })
 }
 
 async fn add(dir: PathBuf, class: Option<DiskClass>, invocation: &mut Invocation) -> Result<()> {

@@ -10,14 +10,14 @@ use crate::ui::text;
 
 /// Returns the alerts, the progress of recovery, and what the data survives.
 pub fn lines(alerts: &[v1::Alert], status: &v1::ClusterStatus) -> Vec<String> {
-    let survival = status.survival.iter().map(survival_line);
+    let survival = status.survival.iter().map(|survival| survival_line(status, survival));
     let groups = AlertGroup::all(alerts);
     groups.iter().map(group_text).chain(status.recovery.and_then(recovery_line)).chain(survival).collect()
 }
 
-fn survival_line(survival: &v1::Survival) -> String {
+fn survival_line(status: &v1::ClusterStatus, survival: &v1::Survival) -> String {
     let scrub = text::time_of(survival.scrub_time).map(|time| format!("Oldest scrub: {}.", text::time(time)));
-    survival.sentences().into_iter().chain(scrub).collect::<Vec<_>>().join("\n")
+    status.survival_sentences().into_iter().chain(scrub).collect::<Vec<_>>().join("\n")
 }
 
 /// Returns what the data survives as JSON.
@@ -26,6 +26,8 @@ pub fn survival_value(survival: &v1::Survival) -> Value {
         "nodes": survival.nodes,
         "locations": survival.locations,
         "single_parity_backup": survival.backup_name(),
+        "metadata_copies": survival.metadata_copies,
+        "metadata_copy_lag_seconds": survival.metadata_copy_lag.map(|lag| lag.seconds + i64::from(lag.nanos > 0)),
         "oldest_scrub": text::exact_time_of(survival.scrub_time),
     })
 }

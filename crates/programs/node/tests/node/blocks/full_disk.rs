@@ -107,6 +107,8 @@ async fn node_recovers_from_full_disk_without_loss() {
     assert_eq!(get(&client, "metadata").await.unwrap(), b"still fits");
     assert!(get(&client, "0").await.is_err(), "a removed file stays removed");
     let session = client.open_session("test").await.unwrap();
+    // The refused changes have grown the metadata, and its copy has taken as much again.
+    remove(&session, 1).await.unwrap();
     let again = || async { try_put(&session, 0).await.map_err(|error| error.to_string()) };
     daemons.until("writes succeed again", again).await;
 }

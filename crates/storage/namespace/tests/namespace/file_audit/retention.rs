@@ -1,4 +1,4 @@
-//! Sealed blocks: queries, pruning, determinism and salvage.
+//! Sealed blocks: queries, pruning and determinism.
 
 use namespace::{Entry, Family, Store, View};
 use types::{
@@ -206,21 +206,6 @@ fn flood_of_denials_keeps_the_changes() {
     fixture.check();
 }
 
-#[test]
-fn salvage_reports_lost_events_as_a_gap() {
-    let mut fixture = Fixture::new();
-    set_size(&mut fixture, 2 * MIB);
-    create_long_names(&mut fixture, 1000);
-    // The first bytes of the table hold the counters of the audit log and the first open events.
-    let salvaged = fixture.damage_and_salvage(&[Family::AuditClass], |_| 0);
-    assert_eq!(salvaged.losses, ["Some events of the file audit."]);
-    let view = fixture.view();
-    assert_eq!(view.file_audit().unwrap().complete_after, view.last_change());
-    assert!((768..1000).contains(&all_events(&view).len()));
-    run(&mut fixture, BOB, create(Lin::ROOT, "later", FileKind::File)).unwrap();
-    fixture.check();
-}
-
 /// Returns a full audit in which Bob has flooded both streams in `/scratch`. Before and during that, both users have made
 /// ten changes in `/finance`, and Alice has made ten changes and ten reads in `/scratch`.
 fn flooded() -> Fixture {
@@ -259,14 +244,5 @@ fn flood_costs_only_the_events_of_its_user_in_its_export() {
     let status = view.file_audit().unwrap();
     assert!(status.is_pruned && status.complete_after == gap.until && status.bytes < MIB + MIB / 4, "{status:?}");
     assert!(query(&view, &FileEventFilter::default(), 97).into_iter().rev().eq(all_events(&view)));
-    fixture.check();
-}
-
-#[test]
-fn salvage_counts_the_shares_again_and_keeps_their_gap() {
-    let mut fixture = flooded();
-    let end = fixture.view().file_audit().unwrap().complete_after;
-    fixture.damage_and_salvage(&[Family::AuditClass], |length| length / 2);
-    assert!(fixture.view().file_audit_gaps(Revision(0)).unwrap()[0].until >= end);
     fixture.check();
 }

@@ -10,7 +10,6 @@
 mod compare;
 mod leases;
 mod requests;
-mod salvage;
 
 use std::collections::{BTreeMap, VecDeque};
 

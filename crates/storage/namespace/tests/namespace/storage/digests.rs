@@ -126,14 +126,10 @@ fn pass_misses_no_block_that_is_cloned_or_left_to_a_snapshot() {
 }
 
 #[test]
-fn digest_returns_after_a_heal_and_after_a_salvage() {
+fn digest_returns_after_a_heal() {
     let (mut fixture, session) = Fixture::with_pool();
     file(&mut fixture, session, 1);
     relocate(&mut fixture, session, 1, NewLocation::Lost);
     relocate(&mut fixture, session, 1, NewLocation::Healed(replicas(session, 2), published(session, 1)));
-    assert_eq!(stored(&fixture, session, 2), Some(published(session, 1)));
-
-    let salvaged = fixture.damage_and_salvage(&[Family::Block], |_| 0);
-    assert!(salvaged.losses.is_empty(), "{salvaged:?}");
     assert_eq!(stored(&fixture, session, 2), Some(published(session, 1)));
 }

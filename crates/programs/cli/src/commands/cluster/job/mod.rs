@@ -137,6 +137,8 @@ pub async fn wait(name: &JobName, client: &Client, output: &mut Output) -> Resul
     } else if let Some(report) = job.unpack() {
         site::print_moved(&job, &report, output)
     } else if let Some(report) = job.unpack() {
+        super::disk::print_healed(&job, &report, output)
+    } else if let Some(report) = job.unpack() {
         fs::print_moved(&job, &report, output)
     } else if let Some(report) = job.unpack() {
         fs::print_defragmented(&job, &report, output)

@@ -12,7 +12,7 @@ use crate::{CliError, Invocation, Result};
 /// Arguments of `fs damaged`.
 #[derive(Debug, Args)]
 pub struct Arguments {
-    /// Give up all lost blocks, so that the cluster becomes healthy; only `repo heal` can then bring them back
+    /// Give up all lost blocks, which ends their alert unless a backup has data of a current file
     #[arg(long)]
     accept_loss: bool,
     /// Also list the files that cannot be read while a disk has failed or a node is down
@@ -80,7 +80,7 @@ impl Totals {
             _ if offline => "bring back the nodes or disks that are down, or restore these files from a backup",
             (_, _, 0) => {
                 "first bring back any node or disk that may have their blocks, or heal them with `holdfast repo heal`; \
-                 --accept-loss gives up the rest, and a disk that returns later does not bring them back"
+                 --accept-loss gives up the rest, of which a disk that returns later may bring back only a part"
             }
             _ => "some blocks were kept because a node has them after all: wait for their repair",
         };
@@ -140,6 +140,6 @@ mod tests {
         let summary = Totals { files: 2, unresolved_files: 2, ..Totals::default() }.summary(false);
         let (before, after) = summary.split_once("--accept-loss").unwrap();
         assert!(before.contains("bring back any node or disk"), "{summary}");
-        assert!(after.contains("does not bring them back"), "{summary}");
+        assert!(after.contains("only a part"), "{summary}");
     }
 }

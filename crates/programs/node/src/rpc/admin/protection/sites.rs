@@ -80,6 +80,8 @@ impl Sites for AdminService {
             let types::Site { url, settings, .. } = types::Site::try_from(place)?;
             (record.url, record.settings, record.state.kit_outdated) = (url, settings, kit_outdated);
         }
+        let keys = SiteAdmin::writer_keys(&record, &metadata_key, &digest_key)?;
+        Box::pin(admin.restore_keys(&record, &keys)).await?;
         let rival = Box::pin(admin.check_owners(record.id)).await?;
         let role = self.daemon.member()?.state.read(|view| import::role(&view)).await?;
         role.after(&roles::Event::Adopt).map_err(|refusal| {
@@ -95,7 +97,6 @@ impl Sites for AdminService {
             let problem = message.remedy(Remedy::check_other_cluster()).remedy(Remedy::force_promotion());
             return Err(Failure::explained(ErrorKind::Conflict, ErrorCode::Restore, problem).into());
         }
-        let keys = SiteAdmin::writer_keys(&record, &metadata_key, &digest_key)?;
         let credentials = credentials.unwrap_or_default().into();
         // The record may come from a backup that the caller has made.
         if let Some(confinement) = confinement {

@@ -5,7 +5,6 @@ use std::time::Duration;
 use backup::jobs::Verify;
 use backup::verify::{self, ReadData};
 use cluster::ClusterError;
-use cluster::data::{Put, StoredBlock, given_up_digest};
 use cluster::repair::LossAcceptor;
 use control::By;
 use runtime::OnError;
@@ -13,20 +12,19 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 use types::problem::Span;
-use types::{
-    Action, BlockLocation, ErrorKind, Extent, Lin, Name, Operation, PlacementGroup, Replica, ReplicaOperation,
-    ReplicaState, SiteId, SnapshotId, text,
-};
+use types::{Action, ErrorKind, Extent, Lin, Name, SiteId, SnapshotId, text};
 use wire::v1::verification_server::Verification;
 use wire::{ErrorCode, Failure, InvalidMessage, Page, RpcResult, v1};
 
 use crate::daemon::Member;
-use crate::lost_files;
 use crate::rpc::AdminService;
 use crate::rpc::admin::redaction::Redaction;
+use crate::{heal, lost_files};
 
 /// Messages buffered for a slow client.
 const QUEUE: usize = 16;
+/// How long the acceptance of a loss waits for the sites to say whether they have the blocks.
+const SEARCH_WAIT: Duration = Duration::from_secs(10);
 /// Characters kept of the reason why a drill failed.
 const REASON_LENGTH_MAX: usize = 1000;
 
@@ -145,30 +143,13 @@ impl Verification for AdminService {
         let member = self.daemon.member()?;
         let v1::RestoreBlockRequest { extent, data } = request.into_inner();
         let extent = Extent::try_from(extent.ok_or(InvalidMessage::Missing { field: "extent" })?)?;
-        let block = extent.block;
-        let (location, view) = member.state.read(move |view| view.block_location(block).map(|at| (at, view))).await?;
-        let (from, pg, id) = match location {
-            Some(BlockLocation::Replicas { pg, id }) => (BlockLocation::Replicas { pg, id }, pg, id),
-            Some(BlockLocation::Lost) => (BlockLocation::Lost, extent.pg, block),
-            // A block that has been freed or tiered meanwhile needs no healing.
-            Some(BlockLocation::Cloud(_)) | None => return Ok(Response::new(v1::RestoreBlockResponse {})),
-        };
-        let given_up = if from == BlockLocation::Lost { given_up_digest(view.clone(), block).await? } else { None };
-        let encode = move || {
-            let message = format!("the data is not block {block}");
-            let invalid = || Failure::new(ErrorKind::InvalidRequest, ErrorCode::WrongDigest, message.clone());
-            let digest =
-                view.block_digest(id)?.or(given_up).filter(|digest| *digest == extent.digest).ok_or_else(invalid)?;
-            let stored = verify::encode_block(&extent, &data).ok_or_else(invalid)?;
-            Ok::<_, ClusterError>((view.placement_group(pg)?, StoredBlock { id: block, digest, stored }))
-        };
-        let (group, block) = runtime::blocking(encode).await?;
-        if group.scheme.is_some() || from == BlockLocation::Lost {
-            cluster::erasure::heal(&member.mover(), from, pg, block).await?;
-        } else {
-            restore_replicas(member, group, StoredBlock { id, ..block }).await?;
-        }
+        Box::pin(heal::restore_block(member, extent, data)).await?;
         Ok(Response::new(v1::RestoreBlockResponse {}))
+    }
+
+    async fn heal(&self, request: Request<v1::HealRequest>) -> RpcResult<v1::Job> {
+        let (member, principal, request) = self.unpack(request)?;
+        Ok(Response::new(Box::pin(heal::start(member, principal, request)).await?))
     }
 
     async fn list_lost_files(
@@ -186,27 +167,16 @@ impl Verification for AdminService {
         let after = Lin(Page::<u64>::new(0, &request.page_token)?.after.unwrap_or_default());
         let acceptor = LossAcceptor { state: &member.state, peers: &member.peers, volumes: &member.volumes, principal };
         let accepted = Box::pin(acceptor.accept(after)).await?;
+        if accepted.next.is_none() {
+            // The leader's task would do this too, but until then the status would report that a backup may have the data.
+            let _left_to_the_task = member.platform.clock.timeout(SEARCH_WAIT, lost_files::search_sites(member)).await;
+        }
         Ok(Response::new(v1::AcceptLossResponse {
             given_up_blocks: accepted.given_up,
             kept_blocks: accepted.kept,
             next_page_token: accepted.next.map(|lin| lin.0.to_string()).unwrap_or_default(),
         }))
     }
-}
-
-/// Stores a lost block in its placement group, and records the new replicas at once. The block would otherwise count as lost
-/// until the next pass of repair.
-async fn restore_replicas(member: &Member, group: PlacementGroup, block: StoredBlock) -> Result<(), ClusterError> {
-    let id = block.id;
-    let acknowledged = member.files.writer.replicate(Put { group: group.clone(), blocks: vec![block] }).await?;
-    for (index, &Replica { node, volume, state, .. }) in group.replicas.iter().enumerate() {
-        // A volume that has just joined the group may still be deleting a stray replica of the block.
-        if acknowledged.contains(index) && state == ReplicaState::Active {
-            let repaired = ReplicaOperation::Repaired { node, volume, blocks: vec![id] };
-            member.state.propose(Operation::Replicas(repaired)).await?;
-        }
-    }
-    Ok(())
 }
 
 /// Runs `work` until the client closes its stream or the node shuts down. The latter is an error, or the client would
