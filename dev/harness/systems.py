@@ -73,8 +73,9 @@ def running(cluster, file_audit):
 
 
 @contextmanager
-def holdfast(work, disks=(), role="admin", file_audit=True):
-    cluster = Cluster(work, volumes=disks and by_node(disks))
+def holdfast(work, disks=(), role="admin", file_audit=True, nodes=3):
+    cluster = Cluster(work, volumes=disks and by_node(disks, nodes))
+    cluster.nodes = nodes
     with running(cluster, file_audit) as program:
         if role == "client":
             cluster.cli("export", "create", "bench", "/", "--no-root-squash")

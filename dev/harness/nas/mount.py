@@ -416,7 +416,8 @@ def mounted(system, work, disks, arguments):
         return
     options = ["--sync"] if arguments.sync and not is_peer(system) else []
     prefix = ["env", f"HOLDFAST_LOG={cpu.LOG_FILTER}"] if arguments.cpu else []
-    with started(SYSTEMS, system, arguments, work, disks) as command, systems.Mount([*prefix, *command, *options], work / "mnt") as mount:
+    known = SYSTEMS | {"holdfast": partial(systems.holdfast, nodes=arguments.nodes)}
+    with started(known, system, arguments, work, disks) as command, systems.Mount([*prefix, *command, *options], work / "mnt") as mount:
         yield mount
 
 
@@ -424,7 +425,7 @@ def benchmark(system, source, arguments):
     print(system, file=sys.stderr)
     with (
         tempfile.TemporaryDirectory(dir=source.parent) as work,
-        hard_disks(Path(work), 3 * arguments.disks_per_node if arguments.hard_disks else 0, arguments.slowdown) as disks,
+        hard_disks(Path(work), arguments.nodes * arguments.disks_per_node if arguments.hard_disks else 0, arguments.slowdown) as disks,
         mounted(system, Path(work), disks, arguments) as mount,
     ):
         # Waits until the system accepts writes.
