@@ -39,10 +39,39 @@ pub struct BackupHost {
 pub struct BackupServices {
     pub maintainer: backup::Maintainer,
     pub rebuilder: Rebuilder,
-    pub heal_kits: control::job::Secrets<crate::heal::Heal>,
+    pub heal_kits: control::job::Secrets<Heal>,
     pub incidents: backup::Incidents,
     /// The names of all kinds of job that this node runs.
     pub job_kinds: BTreeSet<&'static str>,
+}
+
+/// The parameters of the job that heals all blocks which are known to be lost, as far as one site has them.
+#[derive(serde::Serialize, serde::Deserialize)]
+pub struct Heal {
+    pub site: types::SiteId,
+    pub site_name: String,
+    /// A job that may reveal further losses, or that waits for their healing.
+    pub after: Option<String>,
+    /// Identifies its recovery kit in [`BackupServices::heal_kits`].
+    pub kit: u64,
+}
+
+/// Waits for a while if a forced cluster has yet to adopt a repository, because that abandons the backups which have begun.
+#[runtime::boxed]
+pub async fn until_sites_are_adopted(state: &ReplicatedState, clock: &Clock) {
+    const WAIT: Duration = Duration::from_secs(10);
+    const POLL: Duration = Duration::from_millis(100);
+    let adopted = async {
+        while state
+            .read_local(|view| view.records::<backup::sites::UnfencedSite>())
+            .await
+            .is_ok_and(|sites| !sites.is_empty())
+        {
+            clock.sleep(POLL).await;
+        }
+    };
+    // A site that is unreachable must not hold up the backups to the others.
+    let _may_be_late = clock.timeout(WAIT, adopted).await;
 }
 
 impl BackupServices {

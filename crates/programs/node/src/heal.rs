@@ -15,7 +15,6 @@ use control::job::{JobError, JobKind, NeedsSecret, Progress};
 use futures::{StreamExt as _, stream};
 use namespace::{Losses, View};
 use repo::{BlockRow, Inventory, PrivateKey, RecoveryKit, Secret};
-use serde::{Deserialize, Serialize};
 use types::problem::Remedy;
 use types::{
     Action, BlockId, BlockLocation, ErrorKind, Extent, Lin, Operation, PlacementGroup, Principal, Replica,
@@ -24,6 +23,7 @@ use types::{
 use wire::v1::HealReport;
 use wire::{ErrorCode, Failure, JobName, invalid_setting, v1};
 
+use crate::backups::Heal;
 use crate::daemon::Member;
 
 /// Lost blocks for each pass over the repository's `blocks` table.
@@ -35,17 +35,6 @@ const PATHS_MAX: usize = 100;
 /// The first pause between passes while the other job runs. It doubles, because each pass reads every extent.
 const PAUSE_MIN: Duration = Duration::from_mins(1);
 const PAUSE_MAX: Duration = Duration::from_hours(1);
-
-/// The job that heals all blocks which are known to be lost, as far as one site has them.
-#[derive(Serialize, Deserialize)]
-pub struct Heal {
-    site: SiteId,
-    site_name: String,
-    /// A job that may reveal further losses, or that waits for their healing.
-    after: Option<String>,
-    /// Identifies its recovery kit.
-    kit: u64,
-}
 
 /// Starts a [`Heal`] job on this node.
 ///

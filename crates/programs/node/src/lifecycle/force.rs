@@ -115,20 +115,6 @@ pub async fn fence_sites(
     Ok(())
 }
 
-/// Waits for a while if [`SiteFencer`] has yet to adopt a repository, because that abandons the backups which have begun.
-#[runtime::boxed]
-pub async fn until_sites_are_adopted(state: &ReplicatedState, clock: &Clock) {
-    const WAIT: Duration = Duration::from_secs(10);
-    const POLL: Duration = Duration::from_millis(100);
-    let adopted = async {
-        while state.read_local(|view| view.records::<UnfencedSite>()).await.is_ok_and(|sites| !sites.is_empty()) {
-            clock.sleep(POLL).await;
-        }
-    };
-    // A site that is unreachable must not hold up the backups to the others.
-    let _may_be_late = clock.timeout(WAIT, adopted).await;
-}
-
 /// The task that adopts the backup repositories of a forced cluster.
 pub struct SiteFencer {
     pub state: ReplicatedState,

@@ -19,10 +19,9 @@ use tiering::jobs::{Recall, Tier};
 use types::{Incarnation, Operation, Outcome, Principal, Registration};
 use wire::JobName;
 
-use super::force::{SiteFencer, until_sites_are_adopted};
-use crate::backups::{BackupHost, BackupServices};
+use super::force::SiteFencer;
+use crate::backups::{BackupHost, BackupServices, Heal, until_sites_are_adopted};
 use crate::daemon::Member;
-use crate::heal::Heal;
 use crate::lost_files::SiteSearcher;
 
 const RANSOMWARE_INTERVAL: Duration = Duration::from_secs(3);

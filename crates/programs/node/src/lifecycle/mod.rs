@@ -22,5 +22,4 @@ mod shutdown;
 mod startup;
 mod volumes;
 
-pub use force::until_sites_are_adopted;
 pub use startup::{run, run_embedded};

@@ -85,7 +85,7 @@ impl Backups for AdminService {
     async fn run(&self, request: Request<v1::RunBackupRequest>) -> RpcResult<v1::BackupJob> {
         let key = idempotency_key(&request.get_ref().request_id)?;
         let (member, principal, v1::RunBackupRequest { policy, accept_shrunk, full, .. }) = self.unpack(request)?;
-        crate::lifecycle::until_sites_are_adopted(&member.state, &member.platform.clock).await;
+        crate::backups::until_sites_are_adopted(&member.state, &member.platform.clock).await;
         let coordinator = member.node();
         let policy = PolicyId(policy);
         let shrinkage = if accept_shrunk { Shrinkage::Accept } else { Shrinkage::Reject };
