@@ -121,9 +121,9 @@ impl TakeBack<'_> {
         let deadline = clock.now() + DOWN_TIMEOUT;
         loop {
             let statuses = self.survey.query(former).await?;
-            let states = self.state.read(|view| NodeStates::read(&view)).await?;
+            let up = self.state.read(|view| registered_as_up(&view)).await?;
             let responding = former.iter().zip(&statuses).find(|(_, status)| status.reachable).map(|(node, _)| node);
-            let up = former.iter().find(|node| states.of(node.id).health == Health::Up);
+            let up = former.iter().find(|node| up.contains(&node.id));
             let Some(Node { name, .. }) = responding.or(up) else { return Ok(()) };
             if responding.is_some() || clock.now() >= deadline {
                 let text = text!(
@@ -141,6 +141,12 @@ impl TakeBack<'_> {
         let prepare = move |view: &View| state_changes(view, &volumes, taker);
         <dyn State>::transact(self.state, By::NODE, prepare, |update| Ok((update, ()))).await
     }
+}
+
+/// A node that is unregistered loses its state, and the default one would count it as up.
+fn registered_as_up(view: &View) -> Result<Vec<NodeId>> {
+    let states = NodeStates::read(view)?;
+    Ok(view.nodes()?.into_iter().map(|node| node.id).filter(|node| states.of(*node).health == Health::Up).collect())
 }
 
 fn has_any(node: &Node, volumes: &[VolumeId]) -> bool {
