@@ -26,7 +26,7 @@ const ACQUAINTANCES: &str = "acquaintances.toml";
 const NODE_CHAIN: &str = "node.crt";
 const NODE_KEY: &str = "node.key";
 /// The files that a node never deletes.
-pub(crate) const OWN_FILES: [&str; 3] = [AUTHORITY_CERTIFICATE, NODE_CHAIN, NODE_KEY];
+const OWN_FILES: [&str; 3] = [AUTHORITY_CERTIFICATE, NODE_CHAIN, NODE_KEY];
 const GEAR_SEED: &str = "gear.seed";
 const CREDENTIALS_PREFIX: &str = "credentials-";
 const GRANT_PREFIX: &str = "grant-";

@@ -10,8 +10,6 @@ use std::path::{Path, PathBuf};
 use parking_lot::Mutex;
 use runtime::{FileError, Files};
 
-use crate::keystore::OWN_FILES;
-
 const SUPERSEDED: &str = ".superseded";
 
 /// Keeps a scrub from restoring a file while that is being changed, and counts the changes.
@@ -49,9 +47,12 @@ pub fn heal_required_file(files: &Files, path: &Path) -> Result<u64, FileError> 
     if files.exists(path)? { heal_existing(files, path) } else { Ok(0) }
 }
 
-/// Like [`heal_file`], but deletes the copies of a missing file, because a secret must not outlive its deletion.
+/// Like [`heal_required_file`]. If no intact copy is left either, deletes the remains, because a secret must not outlive its deletion.
+///
+/// [`remove`] deletes the second copy first, so one that is left alone means that the file was lost.
 fn heal_secret(files: &Files, path: &Path) -> Result<u64, FileError> {
     let _lock = LOCK.lock();
+    files.reinstate_mirrored(path)?;
     if files.exists(path)? {
         return heal_existing(files, path);
     }
@@ -86,11 +87,7 @@ pub fn heal_files_in(files: &Files, dir: &Path) -> Result<u64, FileError> {
         .filter(|name| !name.ends_with(".new"))
         .map(|name| name.trim_end_matches(".copy").trim_end_matches(SUPERSEDED))
         .collect();
-    let heal = |name: &str| {
-        let path = dir.join(name);
-        if OWN_FILES.contains(&name) { heal_required_file(files, &path) } else { heal_secret(files, &path) }
-    };
-    names.into_iter().map(heal).sum()
+    names.into_iter().map(|name| heal_secret(files, &dir.join(name))).sum()
 }
 
 fn is_malformed(path: &Path, bytes: &[u8]) -> bool {
@@ -155,7 +152,7 @@ mod tests {
         assert_eq!(heal_to(plausible), plausible);
         assert_eq!(files.read(&superseded_path(&path)).unwrap(), TEXT);
 
-        let key = dir.path().join("node.key");
+        let key = dir.path().join("authority.key");
         write(&files, &key, TEXT).unwrap();
         files.remove(&key).unwrap();
         heal_files_in(&files, dir.path()).unwrap();
@@ -163,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn change_or_deletion_of_only_the_first_copy_stands() {
+    fn change_of_only_the_first_copy_stands_and_a_deletion_of_both_leaves_nothing() {
         let dir = tempfile::tempdir().unwrap();
         let files = Files::real();
         let path = dir.path().join("file");
@@ -175,7 +172,7 @@ mod tests {
             heal_file(&files, &path).unwrap();
             assert_eq!(files.read(&path).unwrap(), changed.as_bytes());
         }
-        files.remove(&path).unwrap();
+        files.remove_mirrored(&path).unwrap();
         heal_files_in(&files, dir.path()).unwrap();
         assert!(files.list(dir.path()).unwrap().is_empty());
     }
