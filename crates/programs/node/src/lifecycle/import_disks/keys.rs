@@ -3,13 +3,13 @@
 use auth::{
     Acquaintances, Authority, Credentials, Identity, Keystore, KeystoreError, NextRoot, NodeKey, Roots, Secret,
 };
-use backup::sites::TieringKey;
+use backup::sites::{ReadKey, TieringKey};
 use blockstore::volumes::metadata_dir;
 use cluster::ClusterError;
 use control::secrets::NotificationSecret;
 use namespace::View;
 use repo::RecoveryKit;
-use types::{Condition, LocalUser, NodeId, Operation, RecordUpdate, Registration, Site, SmbDomain, User};
+use types::{Condition, LocalUser, NodeId, Operation, RecordUpdate, Registration, RepositoryId, Site, SmbDomain, User};
 
 use super::disks::Disks;
 use super::{read, refusal};
@@ -20,6 +20,8 @@ use crate::lifecycle::sealed_keystore::{Contents, SealedKeystore};
 /// The secrets of an import. All methods block.
 pub struct Secrets {
     contents: Option<Contents>,
+    /// The kit's key, if an instant recovery has granted it to the nodes. It is never sealed.
+    read_key: Option<(RepositoryId, Secret<32>)>,
     /// What must be set up again, in sentences.
     pub gaps: Vec<String>,
 }
@@ -55,7 +57,10 @@ impl Secrets {
                 sites.iter().filter(|site| !contents.knows(site)).filter_map(|site| site.credentials).collect();
             moved.into_iter().for_each(|id| _ = contents.files.remove(&Keystore::credentials_file(id)));
         }
-        let mut secrets = Self { contents, gaps: Vec::new() };
+        let granted = sites_with_read_key(view)?;
+        let kit = kit.filter(|kit| granted.iter().any(|site| site.repository == kit.repository));
+        let read_key = kit.map(|kit| (kit.repository, Secret::new(*kit.private.expose())));
+        let mut secrets = Self { contents, read_key, gaps: Vec::new() };
         secrets.gaps = secrets.find_gaps(view)?;
         Ok(secrets)
     }
@@ -66,6 +71,13 @@ impl Secrets {
 
     /// Returns what is lost for good, in a sentence: the next change of the keystore replaces the sealed one.
     pub fn loss(&self, view: &View) -> Result<Option<String>> {
+        let has_key =
+            |site: &Site| self.read_key.as_ref().is_some_and(|(repository, _)| *repository == site.repository);
+        if let Some(Site { name, .. }) = sites_with_read_key(view)?.into_iter().find(|site| !has_key(site)) {
+            return Ok(Some(format!(
+                "An instant recovery has yet to fetch some files from site {name}. They stay readable only with the kit of that site."
+            )));
+        }
         let is_missing = |version: &u64| !self.has(&Keystore::credentials_file(*version));
         let keys = read(view, View::records::<TieringKey>)?;
         let sentence = "The key of the tiered files is missing, so they can only be restored from the backups. With a site's kit, they stay readable.";
@@ -115,6 +127,9 @@ impl Secrets {
         for (name, text) in self.contents.iter().flat_map(|contents| &contents.files) {
             keystore.put_shared_file(name, text)?;
         }
+        if let Some((repository, key)) = &self.read_key {
+            keystore.put_read_key(*repository, key)?;
+        }
         let (authority, roots) = match keystore.authority(identity.cluster)? {
             Some(known) => known,
             None => {
@@ -137,6 +152,17 @@ impl Secrets {
         }
         Ok(())
     }
+}
+
+/// Returns the sites whose private keys the nodes should hold.
+fn sites_with_read_key(view: &View) -> Result<Vec<Site>> {
+    let mut granted = Vec::new();
+    for site in read(view, View::sites)? {
+        if read(view, |view| ReadKey::is_granted(view, site.repository))? {
+            granted.push(site);
+        }
+    }
+    Ok(granted)
 }
 
 /// Returns what makes the operations that register the key and the authority of an imported node. For any other node there are none.
