@@ -34,6 +34,10 @@ pub struct Faults {
     max_units_recorded: Mutex<usize>,
     /// A block that is corrupted on read.
     damaged: Mutex<Option<BlockId>>,
+    /// While this is locked, the copies of the metadata do not catch up.
+    pub copies: tokio::sync::Mutex<()>,
+    /// Notified whenever a node begins to wait for them.
+    pub awaits_copies: tokio::sync::Notify,
 }
 
 impl Faults {

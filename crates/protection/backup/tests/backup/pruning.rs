@@ -233,6 +233,45 @@ async fn interrupted_deletion_from_a_full_site_is_reported_until_it_is_repeated(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn full_site_loses_no_object_before_the_copies_of_the_metadata_know() {
+    let mut cluster = Cluster::new().await;
+    let data = cluster.mkdir(Lin::ROOT, "data");
+    let file = cluster.file(data, "file", b"").await;
+    let policy = cluster.policy("nightly", &[(data, "/data")]);
+    cluster.start_all(small());
+    let maintainer = cluster.maintainer(cluster.nodes[1]);
+    let (old, _) = rewrite(&mut cluster, file, &policy, data).await;
+    cluster.succeed(&old).await;
+    let (new, _) = rewrite(&mut cluster, file, &policy, data).await;
+    cluster.succeed(&new).await;
+    cluster.wait_until_idle().await;
+    cluster.decorate_site(|inner| Arc::new(Gate::full("")).wrap(inner));
+    let stored = stored_bytes(&cluster).await;
+
+    // Each wait for the copies ends only after the test has seen that nothing was deleted before it.
+    let faults = &cluster.shared.faults;
+    let is_marked = || {
+        let alerts = backup::alerts(&cluster.view(), cluster.view().state_time(), &backup::AlertCache::default());
+        alerts.iter().any(|alert| alert.code == "site_damaged")
+    };
+    let watch = async {
+        loop {
+            let _lagging = faults.copies.lock().await;
+            faults.awaits_copies.notified().await;
+            if is_marked() {
+                return stored_bytes(&cluster).await;
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        left = watch => assert!(left + 100_000 > stored, "{left} of {stored} bytes are left"),
+        _ = maintainer.edit(old.site, old.epoch, backup::Edit::Delete) => panic!("the deletion has not waited"),
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn automatic_prune_waits_for_a_failed_backup_to_be_resumed() {
     let mut cluster = Cluster::new().await;
     let data = cluster.mkdir(Lin::ROOT, "data");

@@ -176,6 +176,11 @@ impl State for Node {
         }
     }
 
+    fn until_copied(&self) -> BoxFuture<'_, ()> {
+        self.shared.faults.awaits_copies.notify_one();
+        Box::pin(async { drop(self.shared.faults.copies.lock().await) })
+    }
+
     fn is_leader(&self) -> bool {
         self.shared.leader.load(Ordering::Relaxed) == self.id.0
     }
