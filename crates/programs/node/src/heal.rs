@@ -14,14 +14,14 @@ use cluster::repair::{losses, unreadable};
 use control::job::{JobError, JobKind, NeedsSecret, Progress};
 use futures::{StreamExt as _, stream};
 use namespace::{Losses, View};
-use repo::{BlockRow, Inventory, PrivateKey, RecoveryKit, Secret};
-use types::problem::Remedy;
+use repo::{FoundBlock, PrivateKey, RecoveryKit, Secret};
+use types::problem::{Remedy, Span};
 use types::{
     Action, BlockId, BlockLocation, ErrorKind, Extent, Lin, Operation, PlacementGroup, Principal, Replica,
-    ReplicaOperation, ReplicaState, SiteId,
+    ReplicaOperation, ReplicaState, Site, SiteId, text,
 };
 use wire::v1::HealReport;
-use wire::{ErrorCode, Failure, JobName, invalid_setting, v1};
+use wire::{ErrorCode, Failure, JobName, invalid_setting, refused_setting, v1};
 
 use crate::backups::Heal;
 use crate::daemon::Member;
@@ -32,25 +32,41 @@ const BATCH_BLOCKS: usize = 100_000;
 const TRANSFERS_MAX: usize = 16;
 /// The paths in a report.
 const PATHS_MAX: usize = 100;
+/// How long a check waits for the site. A client waits longer for the answer.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 /// The first pause between passes while the other job runs. It doubles, because each pass reads every extent.
 const PAUSE_MIN: Duration = Duration::from_mins(1);
 const PAUSE_MAX: Duration = Duration::from_hours(1);
 
-/// Starts a [`Heal`] job on this node.
+/// Starts a [`Heal`] job on this node, or only checks that one could read a backup.
 ///
 /// # Errors
-/// `InvalidRequest` if the key is that of no site.
+/// `InvalidRequest` if the key is that of no site. A check also fails if the site has no backup, or cannot be read.
 pub async fn start(member: &Member, principal: Principal, request: v1::HealRequest) -> Result<v1::Job, Failure> {
-    let v1::HealRequest { private_key, after_job } = request;
+    let v1::HealRequest { private_key, after_job, validate_only } = request;
     after_job.as_deref().map(parse_job_name).transpose()?;
     let key = <[u8; 32]>::try_from(&private_key[..]).map_err(|_| invalid_setting("a private key has 32 bytes"))?;
     let private = PrivateKey::new(Secret::new(key));
     let sites = member.state.read(|view| view.sites()).await?;
     let site = sites.into_iter().find(|site| site.data_key_public == private.public());
     let site = site.ok_or_else(|| invalid_setting("the recovery kit is that of no site of this cluster"))?;
+    let kit = RecoveryKit { url: site.url.clone(), repository: site.repository, private };
+    if validate_only {
+        return Box::pin(check_readable(member, &site, kit)).await.map(|()| v1::Job::default());
+    }
     let heal = Heal { site: site.id, site_name: site.name, after: after_job, kit: member.platform.seed.u64() };
-    let kit = RecoveryKit { url: site.url, repository: site.repository, private };
     member.backups()?.heal_kits.start(member.jobs(), principal, &heal, kit, &member.background).await
+}
+
+async fn check_readable(member: &Member, site: &Site, kit: RecoveryKit) -> Result<(), Failure> {
+    let name = Span::site(&site.name);
+    if site.state.head.is_none() {
+        return Err(refused_setting(text!("site {} has no backup yet, so nothing can come back from it", name)));
+    }
+    let opening = Box::pin(member.backups()?.maintainer.unlock_blocks(site, kit));
+    let silent = |_| Failure::new(ErrorKind::Unavailable, ErrorCode::Site, text!("site {} does not answer", name));
+    member.platform.clock.timeout(CHECK_TIMEOUT, opening).await.map_err(silent)??;
+    Ok(())
 }
 
 fn parse_job_name(name: &str) -> Result<JobName, Failure> {
@@ -199,16 +215,16 @@ impl Healer<'_> {
         let member = self.member;
         let site = member.site(self.site).await.map_err(Failure::from)?;
         // A prune may have moved blocks since the last batch.
-        let inventory = Box::pin(member.backups()?.maintainer.unlock_inventory(&site, self.kit.clone())).await?;
-        let keyed = |extent: &Extent| inventory.keys().keyed(&extent.digest);
-        let digests = batch.extents.values().map(keyed).collect();
-        let copies = Box::pin(inventory.find_blocks(&digests)).await.map_err(MaintenanceError::from)?;
+        let mut search = Box::pin(member.backups()?.maintainer.unlock_blocks(&site, self.kit.clone())).await?;
+        let digests = batch.extents.values().map(|extent| search.keys().keyed(&extent.digest)).collect();
+        let mut found = BTreeMap::new();
+        Box::pin(search.find(digests, &mut found)).await.map_err(MaintenanceError::from)?;
         let mut transfers = Vec::new();
         let mut bytes_total = 0;
         for extent in batch.extents.values() {
-            if let Some(rows) = copies.get(&keyed(extent)) {
+            if let Some(block) = found.get(&search.keys().keyed(&extent.digest)) {
                 bytes_total += u64::from(extent.block_length);
-                transfers.push(transfer(member, &inventory, extent, rows));
+                transfers.push(transfer(member, extent, block));
             }
         }
         self.progress.begin_transfer("healing", bytes_total);
@@ -239,13 +255,8 @@ enum Transfer {
 }
 
 #[runtime::boxed]
-async fn transfer(
-    member: &Member,
-    inventory: &Inventory,
-    extent: &Extent,
-    copies: &[BlockRow],
-) -> Result<Transfer, MaintenanceError> {
-    let Some(data) = inventory.read_block(copies).await? else { return Ok(Transfer::NoIntactCopy) };
+async fn transfer(member: &Member, extent: &Extent, block: &FoundBlock) -> Result<Transfer, MaintenanceError> {
+    let Some(data) = block.read().await? else { return Ok(Transfer::NoIntactCopy) };
     let healed = Transfer::Healed { block: extent.block, bytes: data.len() as u64 };
     Ok(restore_block(member, extent.clone(), data)
         .await

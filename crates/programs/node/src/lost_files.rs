@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use backup::verify::SiteBlocks;
 use cluster::ClusterError;
 use cluster::repair::{Evidence, Restorable, losses, unreadable};
 use cluster::status::{Scope, cluster_status};
@@ -23,7 +24,9 @@ use crate::daemon::Member;
 /// The snapshots that the description of a file names.
 const SNAPSHOTS_MAX: usize = 16;
 /// A site that takes longer to look up the blocks of a page counts as unchecked.
-const SITE_TIMEOUT: Duration = Duration::from_secs(60);
+pub const SITE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The leader doubles that time after each search that was too slow, up to this. A long journal takes minutes to read.
+const SITE_TIMEOUT_MAX: Duration = Duration::from_hours(1);
 
 /// How often the leader checks whether the sites must be searched for blocks that were given up.
 const SEARCH_POLL: Duration = Duration::from_secs(5);
@@ -52,8 +55,36 @@ struct NewestBackup {
 /// The lost blocks that a site has.
 struct SiteContents {
     site: Site,
-    /// `None` if it could not be read.
-    digests: Option<BTreeSet<Digest>>,
+    digests: BTreeSet<Digest>,
+    /// Whether it has none of the others. That is unknown if it could not be read in time.
+    is_complete: bool,
+}
+
+/// Looks up blocks at one site, which it opens on first use.
+struct SiteLookup<'a> {
+    member: &'a Member,
+    site: Site,
+    blocks: Option<SiteBlocks>,
+}
+
+impl<'a> SiteLookup<'a> {
+    const fn new(member: &'a Member, site: Site) -> Self {
+        Self { member, site, blocks: None }
+    }
+
+    async fn find(&mut self, wanted: &BTreeSet<Digest>, timeout: Duration) -> SiteContents {
+        let Self { member, site, blocks } = self;
+        let lookup = async {
+            if blocks.is_none() {
+                *blocks = Box::pin(member.backups().ok()?.maintainer.blocks_at(site.id)).await.ok()?;
+            }
+            let Some(blocks) = blocks else { return Some(()) };
+            blocks.find(wanted).await.ok()
+        };
+        let is_complete = member.platform.clock.timeout(timeout, Box::pin(lookup)).await.is_ok_and(|end| end.is_some());
+        let digests = blocks.as_mut().map(SiteBlocks::take_found).unwrap_or_default();
+        SiteContents { site: site.clone(), digests, is_complete }
+    }
 }
 
 /// Returns the page of lost files after `after`. With `offline`, what no working disk can provide counts as lost.
@@ -68,43 +99,52 @@ pub async fn list(member: &Member, after: Option<Lin>, offline: bool) -> Result<
     };
     let page = member.state.read(read).await?;
     let wanted = page.digests();
-    let sites = join_all(page.sites.into_iter().map(|site| Box::pin(look_up(member, site, &wanted)))).await;
+    let mut lookups: Vec<_> = page.sites.into_iter().map(|site| SiteLookup::new(member, site)).collect();
+    let sites = join_all(lookups.iter_mut().map(|lookup| lookup.find(&wanted, SITE_TIMEOUT))).await;
     Ok(ListLostFilesResponse {
         files: page.files.iter().map(|entry| entry.describe(&sites)).collect(),
         next_page_token: page.next.map(|lin| lin.0.to_string()).unwrap_or_default(),
     })
 }
 
-async fn look_up(member: &Member, site: Site, wanted: &BTreeSet<Digest>) -> SiteContents {
-    let Ok(backups) = member.backups() else { return SiteContents { site, digests: None } };
-    let lookup = Box::pin(backups.maintainer.blocks_at(site.id, wanted));
-    let digests = member.platform.clock.timeout(SITE_TIMEOUT, lookup).await.ok().and_then(Result::ok);
-    SiteContents { site, digests }
+/// The leader's task that keeps [`Restorable`] up to date.
+pub struct SiteSearcher {
+    member: Arc<Member>,
+    timeout: Duration,
 }
 
-/// The leader's task that keeps [`Restorable`] up to date.
-pub struct SiteSearcher(pub Arc<Member>);
+impl SiteSearcher {
+    pub const fn new(member: Arc<Member>) -> Self {
+        Self { member, timeout: SITE_TIMEOUT }
+    }
+}
 
 impl Task for SiteSearcher {
     type Error = ClusterError;
 
     async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
-        let state = &self.0.state;
+        let state = &self.member.state;
         let is_due = state.consensus.is_leader() && state.read_local(|view| Restorable::is_outdated(&view)).await?;
-        Ok(if !is_due || search_sites(&self.0).await? { SEARCH_POLL } else { SEARCH_RETRY_DELAY })
+        if is_due && !search_sites(&self.member, self.timeout).await? {
+            self.timeout = SITE_TIMEOUT_MAX.min(2 * self.timeout);
+            return Ok(SEARCH_RETRY_DELAY);
+        }
+        self.timeout = SITE_TIMEOUT;
+        Ok(SEARCH_POLL)
     }
 }
 
 /// Records whether a site has a block of a current file that has been given up, unless that is known. Returns false if only a site that
 /// cannot be read could tell.
 #[runtime::boxed]
-pub async fn search_sites(member: &Member) -> Result<bool, ClusterError> {
+pub async fn search_sites(member: &Member, timeout: Duration) -> Result<bool, ClusterError> {
     let read = |view: View| Ok::<_, ClusterError>(Restorable::is_outdated(&view)?.then(|| view.last_loss()));
     let Some(last_loss) = member.state.read(read).await? else { return Ok(true) };
     let sites = member.state.read(|view| view.sites()).await?;
     let mut found = Restorable { last_loss, evidence: None };
     let mut is_complete = true;
     let mut after = (!sites.is_empty()).then_some(Lin(0));
+    let mut lookups: Vec<_> = sites.into_iter().map(|site| SiteLookup::new(member, site)).collect();
     while after.is_some() && found.evidence.is_none() {
         let read = move |view: View| Ok::<_, ClusterError>((losses(&view)?.files(after)?, view.state_time()));
         let (page, time) = member.state.read(read).await?;
@@ -114,12 +154,12 @@ pub async fn search_sites(member: &Member) -> Result<bool, ClusterError> {
             given_up.extend(current.map(|lost| (lost.extent.digest, (file.lin, &lost.extent))));
         }
         let wanted: BTreeSet<Digest> = given_up.keys().copied().collect();
-        for site in sites.iter().filter(|_| !wanted.is_empty()) {
-            let digests = Box::pin(look_up(member, site.clone(), &wanted)).await.digests;
-            is_complete &= digests.is_some();
-            if let Some(&(file, extent)) = digests.iter().flatten().find_map(|digest| given_up.get(digest)) {
+        for lookup in lookups.iter_mut().filter(|_| !wanted.is_empty()) {
+            let contents = lookup.find(&wanted, timeout).await;
+            is_complete &= contents.is_complete;
+            if let Some(&(file, extent)) = contents.digests.iter().find_map(|digest| given_up.get(digest)) {
                 found.evidence =
-                    Some(Evidence { site: site.id, file, offset: extent.offset, block: extent.block, time });
+                    Some(Evidence { site: contents.site.id, file, offset: extent.offset, block: extent.block, time });
                 break;
             }
         }
@@ -170,7 +210,7 @@ impl Entry {
     fn describe(&self, sites: &[SiteContents]) -> v1::LostFile {
         let file = &self.file;
         let given_up = file.blocks.values().filter(|lost| lost.is_given_up).count();
-        let unchecked = sites.iter().filter(|contents| contents.digests.is_none());
+        let unchecked = sites.iter().filter(|contents| !contents.is_complete && self.copy_at(contents).is_none());
         v1::LostFile {
             path: file.path.clone(),
             lin: file.lin.0,
@@ -184,8 +224,7 @@ impl Entry {
         }
     }
 
-    fn copy_at(&self, SiteContents { site, digests }: &SiteContents) -> Option<v1::LostFileCopy> {
-        let digests = digests.as_ref()?;
+    fn copy_at(&self, SiteContents { site, digests, .. }: &SiteContents) -> Option<v1::LostFileCopy> {
         let newest = self.backups.iter().find(|newest| newest.site == site.id);
         self.file.blocks.values().all(|lost| digests.contains(&lost.extent.digest)).then(|| v1::LostFileCopy {
             site: site.name.clone(),

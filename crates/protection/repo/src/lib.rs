@@ -60,8 +60,8 @@ pub use maintenance::check::{
     CheckDepth, CheckOptions, CheckReport, Finding, RowFinding, Uncommitted, check_without_key,
 };
 pub use maintenance::inventory::{
-    DamagedFile, DamagedFiles, Inventory, JournalFindings, MetadataRepair, ObjectListing, Rewrite, TableScan,
-    UploadDates, Watermark,
+    BlockSearch, DamagedFile, DamagedFiles, FoundBlock, Inventory, JournalFindings, MetadataRepair, ObjectListing,
+    Rewrite, TableScan, UploadDates, Watermark,
 };
 pub use maintenance::prune::{
     Amount, Batch, Batches, LocalBlock, LocalBlocks, Prune, PruneOptions, PruneReport, Replacement, Rewritten, Roots,

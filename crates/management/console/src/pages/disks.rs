@@ -76,7 +76,12 @@ pub async fn replace(page: &Page, node: u64, status: &NodeStatus, fields: &Field
         None => None,
     };
     let has_failed = status.failed_volumes.iter().any(|failed| failed.volume == volume);
-    let accept_loss = (kit.is_some() && has_failed) || fields.is_confirmed("accept_loss")?;
+    let mut accept_loss = fields.is_confirmed("accept_loss")?;
+    // The kit is consent to give up a failed disk only if the backups can take its place.
+    if let Some(kit) = kit.as_ref().filter(|_| has_failed && !accept_loss) {
+        heal::check_site(page, kit).await?;
+        accept_loss = true;
+    }
     let here = format!("/nodes/{node}");
     if dir.is_empty() {
         if kit.is_some() {

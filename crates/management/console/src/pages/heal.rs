@@ -42,8 +42,17 @@ pub async fn checked_kit(page: &Page, fields: &Fields) -> Result<RecoveryKit> {
 
 /// Starts the job, which goes on until the one named `after_job` has ended.
 pub async fn start(page: &Page, kit: &RecoveryKit, after_job: Option<String>) -> Result<v1::Job> {
-    let private_key = kit.private.expose().to_vec().into();
-    Ok(page.client().await?.heal(v1::HealRequest { private_key, after_job }).await?)
+    Ok(page.client().await?.heal(v1::HealRequest { after_job, ..request(kit) }).await?)
+}
+
+/// Fails unless the kit's site has a backup that the node can read.
+pub async fn check_site(page: &Page, kit: &RecoveryKit) -> Result<()> {
+    page.client().await?.heal(v1::HealRequest { validate_only: true, ..request(kit) }).await?;
+    Ok(())
+}
+
+fn request(kit: &RecoveryKit) -> v1::HealRequest {
+    v1::HealRequest { private_key: kit.private.expose().to_vec().into(), ..Default::default() }
 }
 
 pub fn kit_control(fields: &Fields, is_required: bool) -> Markup {

@@ -145,7 +145,7 @@ fn start(
     member.backups.get_or_init(|| services);
     jobs.runner.spawn(background);
     spawn_site_fencer(&tasks, member, &runner);
-    tasks.spawn("restorable files", SiteSearcher(Arc::clone(member)));
+    tasks.spawn("restorable files", SiteSearcher::new(Arc::clone(member)));
     runner.maintainer().watch_owners(&tasks, member.state.owner_checked.clone());
     runner
 }

@@ -1,11 +1,13 @@
 //! Finds the blocks of the file system that no replica can return, so that they can be restored from a repository.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use futures::future::try_join_all;
 use namespace::{StoreError, View};
-use repo::{Inventory, RecoveryKit, Repository, Unlock};
+use repo::{
+    BlockSearch, FoundBlock, Inventory, KeyedDigest, ObjectNumber, RebuildOptions, RecoveryKit, Repository, Unlock,
+};
 use tokio::sync::mpsc;
 use types::{BlockLocation, Digest, ErrorKind, Extent, FileKind, Lin, Site, SiteId};
 use wire::v1;
@@ -89,29 +91,60 @@ pub fn encode_block(extent: &Extent, plain: &[u8]) -> Option<Bytes> {
 }
 
 impl Maintainer {
-    /// Returns the inventory of a site's newest commit, which can decrypt its blocks.
+    /// Returns a search of a site's newest commit and its journals, which can decrypt the blocks.
     ///
     /// # Errors
     /// The site cannot be read, or the kit is not its own.
-    pub async fn unlock_inventory(&self, record: &Site, kit: RecoveryKit) -> maintenance::Result<Inventory> {
+    pub async fn unlock_blocks(&self, record: &Site, kit: RecoveryKit) -> maintenance::Result<BlockSearch> {
         let context = self.context.clone().doing(Activity::Restore);
         let site = context.repositories(&self.options).open_site(record).await?;
-        Ok(Inventory::of(&Repository::open_head(&site, Unlock::Kit(kit)).await?))
+        Ok(self.search_in(Inventory::of(&Repository::open_head(&site, Unlock::Kit(kit)).await?)))
     }
 
-    /// Returns those of the blocks that a site's repository lists in an object which is not known to be damaged.
+    /// Opens a site to find out which blocks it has. Returns `None` before its first backup.
     ///
     /// # Errors
     /// The site cannot be read.
-    pub async fn blocks_at(&self, site: SiteId, wanted: &BTreeSet<Digest>) -> maintenance::Result<BTreeSet<Digest>> {
+    pub async fn blocks_at(&self, site: SiteId) -> maintenance::Result<Option<SiteBlocks>> {
         let target = self.target(site).await?;
         if target.site.state.head.is_none() {
-            return Ok(BTreeSet::new());
+            return Ok(None);
         }
-        let inventory = Box::pin(self.inventory(&target.site)).await?;
-        let keyed: BTreeSet<_> = wanted.iter().map(|digest| inventory.keys().keyed(digest)).collect();
-        let mut found = Box::pin(inventory.find_blocks(&keyed)).await?;
-        found.retain(|_, copies| copies.iter().any(|copy| !target.record.lost.contains(&copy.location.object)));
-        Ok(found.keys().map(|digest| inventory.keys().unkeyed(digest)).collect())
+        let search = self.search_in(Box::pin(self.inventory(&target.site)).await?);
+        Ok(Some(SiteBlocks { search, lost: target.record.lost, found: BTreeMap::new() }))
+    }
+
+    fn search_in(&self, inventory: Inventory) -> BlockSearch {
+        let BackupContext { files, seed, dir, .. } = &self.context;
+        BlockSearch::new(
+            inventory,
+            RebuildOptions { files: files.clone(), seed: seed.clone(), dir: dir.join("journal") },
+        )
+    }
+}
+
+/// Tells which blocks the backups and journals at a site have, without the private key.
+pub struct SiteBlocks {
+    search: BlockSearch,
+    /// The objects that are known to be damaged.
+    lost: BTreeSet<ObjectNumber>,
+    found: BTreeMap<KeyedDigest, FoundBlock>,
+}
+
+impl SiteBlocks {
+    /// Looks for blocks, which [`Self::take_found`] then returns, even if the search fails or is dropped.
+    ///
+    /// # Errors
+    /// The site cannot be read.
+    pub async fn find(&mut self, wanted: &BTreeSet<Digest>) -> maintenance::Result<()> {
+        let keyed = wanted.iter().map(|digest| self.search.keys().keyed(digest)).collect();
+        Ok(Box::pin(self.search.find(keyed, &mut self.found)).await?)
+    }
+
+    /// Returns the blocks that have been found since the last call, in an object which is not known to be damaged.
+    pub fn take_found(&mut self) -> BTreeSet<Digest> {
+        let mut found = std::mem::take(&mut self.found);
+        found.retain(|_, block| block.copies.iter().any(|copy| !self.lost.contains(&copy.location.object)));
+        found.keys().map(|digest| self.search.keys().unkeyed(digest)).collect()
     }
 }

@@ -30,7 +30,7 @@ use runtime::{Clock, Metrics};
 use types::{Generation, Site, SiteId, TargetId};
 use wire::{Failure, v1};
 
-pub use self::blocks::{encode_block, find_lost_blocks};
+pub use self::blocks::{SiteBlocks, encode_block, find_lost_blocks};
 pub use self::job::Verify;
 pub(crate) use self::job::job_error;
 pub use self::protection::describe_path;

@@ -87,15 +87,14 @@ impl Journals {
         options: &RebuildOptions,
     ) -> Result<(Repository, Chain)> {
         let chain = Box::pin(self.read(interval)).await?;
-        let overlay = Box::pin(self.overlay(repository, interval, &chain, &[], options)).await?;
+        let overlay = Box::pin(self.overlay(interval, &chain, &[], options)).await?;
         let info = self.describe(interval, &chain);
         Ok((repository.clone().with_overlay(Arc::new(overlay), info), chain))
     }
 
     /// Merges a chain into local runs. Of the objects in `earlier`, it takes only the blocks.
-    pub(super) async fn overlay(
+    pub(crate) async fn overlay(
         &self,
-        repository: &Repository,
         interval: Interval,
         chain: &Chain,
         earlier: &[ObjectSummary],
@@ -103,7 +102,7 @@ impl Journals {
     ) -> Result<Overlay> {
         let mut overlay = Overlay::create(Some(interval), options).await?;
         let dir = options.dir.join("merge");
-        let context = options.context(repository, &dir);
+        let context = options.context_in(&self.shared, &dir);
         // Row groups are cached by the name of their run.
         let writer = interval.journal.writer(NodeId(0), Incarnation(options.seed.u64()));
         let listed = object_list(OVERLAY_EPOCH, chain, earlier)?;

@@ -83,16 +83,9 @@ impl Journals {
     ///
     /// # Errors
     /// [`RepoError::JournalGap`], a site request failed, or the directory is unusable.
-    pub async fn changes(
-        &self,
-        repository: &Repository,
-        set: SetId,
-        last: Interval,
-        chain: &Chain,
-        options: &RebuildOptions,
-    ) -> Result<Backup> {
+    pub async fn changes(&self, set: SetId, last: Interval, chain: &Chain, options: &RebuildOptions) -> Result<Backup> {
         let earlier = self.unless_gap(Box::pin(self.earlier_objects(chain)).await, chain, last)?;
-        let overlay = Box::pin(self.overlay(repository, last, chain, &earlier, options)).await?;
+        let overlay = Box::pin(self.overlay(last, chain, &earlier, options)).await?;
         let info = BackupInfo { set, epoch: last.journal.anchor, ..self.describe(last, chain) };
         Ok(Backup::of_overlay(&self.shared, overlay, info))
     }

@@ -63,6 +63,12 @@ impl RunSet {
         Self { shared, references, local: None, overlay: None, readers: Mutex::default(), objects: Mutex::default() }
     }
 
+    /// Returns only the runs of an overlay.
+    pub fn of_overlay(shared: &Arc<Shared>, overlay: Overlay) -> Self {
+        let runs = Self::new(shared, overlay.runs.clone());
+        Self { overlay: Some(Arc::new(overlay)), ..runs }
+    }
+
     /// Returns the reader for a run, opening it on first use.
     pub async fn reader(&self, reference: &RunReference) -> Result<Arc<RunReader>> {
         let slot = Arc::clone(self.readers.lock().entry(reference.name()).or_default());
@@ -139,8 +145,7 @@ impl Backup {
     /// Returns a view of only the rows of an overlay.
     pub(crate) fn of_overlay(shared: &Arc<Shared>, overlay: Overlay, info: BackupInfo) -> Self {
         let visibility = Visibility { set: info.set, epoch: info.epoch, voids: [].into(), choice: None };
-        let runs = RunSet::new(shared, overlay.runs.clone());
-        Self { runs: Arc::new(RunSet { overlay: Some(Arc::new(overlay)), ..runs }), info: Arc::new(info), visibility }
+        Self { runs: Arc::new(RunSet::of_overlay(shared, overlay)), info: Arc::new(info), visibility }
     }
 
     /// Returns the backup's summary.

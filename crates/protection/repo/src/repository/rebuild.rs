@@ -42,7 +42,14 @@ pub struct RebuildOptions {
 impl RebuildOptions {
     /// Returns the resources for a merge in `repository` that spills to `dir`.
     pub fn context<'a>(&'a self, repository: &'a Repository, dir: &'a Path) -> CoalesceContext<'a> {
-        let Shared { site, id, keys, .. } = &*repository.shared;
+        self.context_in(&repository.shared, dir)
+    }
+
+    pub(crate) fn context_in<'a>(
+        &'a self,
+        Shared { site, id, keys, .. }: &'a Shared,
+        dir: &'a Path,
+    ) -> CoalesceContext<'a> {
         CoalesceContext { site, repository: *id, keys, seed: &self.seed, files: &self.files, dir }
     }
 }

@@ -380,7 +380,7 @@ impl Follower<'_> {
             return Box::pin(self.rest(Some("the journal".to_owned()), listed)).await;
         }
         let options = journal::options(self.context, self.scratch);
-        let rows = Box::pin(journals.changes(&self.repository, set, cursor.interval, &chain, &options)).await?;
+        let rows = Box::pin(journals.changes(set, cursor.interval, &chain, &options)).await?;
         let spill = self.spill();
         let lag = self.lag(&rows, self.standby.lagging.clone()).await?;
         let (changes, dir) = (rows.clone(), Arc::clone(&spill));

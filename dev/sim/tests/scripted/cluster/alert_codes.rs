@@ -196,6 +196,7 @@ fn expiring_certificates_are_sent() {
         let (cluster, clocks) = nodes_with_clocks(1, PROMPT_ALERTS);
         let webhook = Webhook::subscribe(&cluster.cli(1), "hook");
         let key = cluster.path("n1/data/keystore/authority.key");
+        fs::remove_file(key.with_added_extension("copy")).unwrap();
         fs::rename(&key, cluster.path("key")).unwrap();
         webhook.wait_for("firing", "secrets_missing n1");
 

@@ -8,7 +8,7 @@ use sim::cluster::{Cli, Cluster, simulate, sleep};
 use site::Operation;
 
 use super::DEADLINE;
-use crate::backup::bucket::{Bucket, Refusal};
+use crate::backup::bucket::{Bucket, Refusal, Request};
 use crate::support::{assert_same, write_random};
 
 const KIT: &str = "--kit DIR/kit --credentials-file DIR/credentials";
@@ -114,6 +114,65 @@ fn one_step_refills_a_dead_disk_and_names_what_the_backup_lacks() {
     });
 }
 
+/// Adds a file that only the journal has, and an interval after it.
+fn journal_a_file(cluster: &Cluster) {
+    let cli = cluster.cli(1);
+    write_random(&cluster.path("recent"), 50_000);
+    cli.ok("policy update p --continuous 1s");
+    for (command, path) in [("fs put DIR/recent", "/data/recent"), ("fs mkdir", "/data/later")] {
+        cli.ok(&format!("{command} {path}"));
+        eventually("the journal", || cli.try_ok(&format!("repo ls {KIT} {path}")).is_ok());
+    }
+}
+
+#[test]
+fn one_step_also_brings_back_what_only_the_journal_has() {
+    simulate(|| {
+        let (cluster, cli, _bucket) = backed_up(1 << 20);
+        journal_a_file(&cluster);
+        destroy_disk(&cluster);
+        fs::create_dir(cluster.path("n1/new")).unwrap();
+        cli.exits(0, "disk replace 1 DIR/n1/volume DIR/n1/new --kit DIR/kit").assert_stdout("0 damaged files left");
+        assert!(cli.bytes("fs cat /data/recent") == fs::read(cluster.path("recent")).unwrap());
+        until_green(&cli);
+    });
+}
+
+#[test]
+fn accepted_loss_is_not_green_while_a_journal_has_the_file_before_its_gap() {
+    simulate(|| {
+        let (cluster, cli, bucket) = backed_up(1 << 20);
+        journal_a_file(&cluster);
+        cli.ok("policy update p --clear continuous");
+        let is_entry = |request: &Request| request.operation == Operation::Put && request.name.starts_with("journal/");
+        let last = bucket.take_requests().into_iter().rfind(is_entry).unwrap().name;
+        bucket.refuse(move |request| request.name.ends_with(&last).then_some(Refusal::NotFound));
+        destroy_disk(&cluster);
+        replace_disk(&cluster);
+        cli.all_ok(&["fs rm /data/small", "fs rm /data/large", "snapshot delete saved"]);
+        assert!(cli.run("fs damaged").text().contains("a journal at site cloud has the data"));
+        accept_loss(&cli);
+        eventually("the search", || cli.run("cluster status").text().contains("site cloud have data"));
+
+        cli.ok(&format!("repo heal {KIT}"));
+        assert!(cli.bytes("fs cat /data/recent") == fs::read(cluster.path("recent")).unwrap());
+    });
+}
+
+#[test]
+fn kit_gives_up_no_disk_while_its_site_cannot_be_read() {
+    simulate(|| {
+        let (cluster, cli, bucket) = backed_up(1 << 20);
+        destroy_disk(&cluster);
+        fs::create_dir(cluster.path("n1/new")).unwrap();
+        for refusal in [Refusal::Denied, Refusal::Stalled] {
+            bucket.refuse(move |_| Some(refusal));
+            assert!(cli.try_ok("disk replace 1 DIR/n1/volume DIR/n1/new --kit DIR/kit").is_err());
+            assert_eq!(cli.rows("disk list").len(), 1, "{refusal:?}");
+        }
+    });
+}
+
 #[test]
 fn healing_fails_if_the_replacement_is_cancelled() {
     simulate(|| {
@@ -131,7 +190,7 @@ fn healing_that_a_restart_has_interrupted_says_how_to_go_on() {
         let (mut cluster, cli, bucket) = backed_up(1 << 20);
         destroy_disk(&cluster);
         fs::create_dir(cluster.path("n1/new")).unwrap();
-        bucket.refuse(|request| (request.operation == Operation::GetRange).then_some(Refusal::Stalled));
+        bucket.refuse(|request| request.name.starts_with("objects/").then_some(Refusal::Stalled));
         cli.ok("disk replace n1 DIR/n1/volume DIR/n1/new --kit DIR/kit --detach");
         cluster.node(1).kill().unwrap();
         bucket.accept_all();

@@ -180,7 +180,7 @@ impl Admin {
     }
 
     /// Makes a directory report that so many percent of its file system are free, until the result is changed.
-    pub(super) fn fill_file_system(&self, dir: &str, percent_free: u64) -> Arc<FileSystem> {
+    pub fn fill_file_system(&self, dir: &str, percent_free: u64) -> Arc<FileSystem> {
         let file_system = Arc::new(FileSystem { dir: self.dir().join(dir), percent_free: Mutex::new(percent_free) });
         self.machine.set_file_hook(Arc::<FileSystem>::clone(&file_system));
         file_system

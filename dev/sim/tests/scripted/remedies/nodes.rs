@@ -244,7 +244,9 @@ pub fn node_with_the_authority_key_returns() {
     let (mut cluster, admin) = form(3, "");
     stop(&mut cluster, &[3]);
     for node in [1, 2] {
-        fs::remove_file(cluster.path(&format!("n{node}/data/keystore/authority.key"))).unwrap();
+        for name in ["authority.key.copy", "authority.key"] {
+            fs::remove_file(cluster.path(&format!("n{node}/data/keystore/{name}"))).unwrap();
+        }
     }
     let missing = admin.sees(AlertCode::SecretsMissing);
     let certificate = cluster.path("n1/data/keystore/node.crt");

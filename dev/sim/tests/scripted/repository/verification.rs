@@ -229,7 +229,7 @@ fn block_that_only_a_snapshot_has_is_named_and_healed() {
         fixture.corrupt_replica("tree/file-1");
         fixture.cli.exits(10, "pool scrub default");
         let damaged = fixture.cli.exits(10, "fs damaged");
-        damaged.assert_stdout("snapshot kept").assert_stdout("an older backup at site cloud has the data");
+        damaged.assert_stdout("snapshot kept").assert_stdout("an older backup or a journal at site cloud has the data");
         fixture.cli.exits(0, "repo heal --kit kit").assert_stdout("/tree/file-1: healed");
         assert!(fixture.cli.bytes("fs cat /tree/file-1 --at kept") == fs::read(fixture.tree.join("file-1")).unwrap());
 

@@ -100,17 +100,24 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
 
 impl Replace {
     async fn run(self, invocation: &mut Invocation) -> Result<()> {
-        let Self { node, old, new, class, kit, accept_loss, detach } = self;
+        let Self { node, old, new, class, kit, mut accept_loss, detach } = self;
         let client = invocation.connect().await?;
         let output = &mut invocation.output;
         let status = client.status().await?;
         let node = super::node::resolve(&status, &node)?;
         let volume = resolve(&status, node, &old)?;
-        let kit = match kit {
-            Some(file) => Some(site_of_kit(&client, &file).await?.1),
+        let heal = match kit {
+            Some(file) => {
+                let private_key = site_of_kit(&client, &file).await?.1.private.expose().to_vec().into();
+                Some(v1::HealRequest { private_key, ..Default::default() })
+            }
             None => None,
         };
-        let accept_loss = accept_loss || (kit.is_some() && status.has_failed(node, &volume));
+        // The kit is consent to give up a failed disk only if the backups can take its place.
+        if let Some(heal) = heal.as_ref().filter(|_| !accept_loss && status.has_failed(node, &volume)) {
+            client.heal(v1::HealRequest { validate_only: true, ..heal.clone() }).await?;
+            accept_loss = true;
+        }
         let disk_class = class.map(|class| class.to_string());
         let request = v1::ReplaceVolumeRequest { node, volume, dir: new.clone(), disk_class, accept_loss };
         let job = client.replace_volume(request).await?;
@@ -119,14 +126,13 @@ impl Replace {
             let advice = "if its disk should be mounted there, stop this with `holdfast job cancel`";
             output.warn(format!("{new} is on the root file system: {advice}"));
         }
-        let Some(kit) = kit else {
+        let Some(heal) = heal else {
             if accept_loss {
                 output.warn("afterwards, `holdfast fs damaged` lists the files that lost data");
             }
             return Box::pin(super::job::follow(&job, detach, &client, output)).await;
         };
-        let private_key = kit.private.expose().to_vec().into();
-        let healing = client.heal(v1::HealRequest { private_key, after_job: Some(job.name.clone()) }).await?;
+        let healing = client.heal(v1::HealRequest { after_job: Some(job.name.clone()), ..heal }).await?;
         Box::pin(super::job::follow(&job, detach, &client, output)).await?;
         Box::pin(super::job::follow(&healing, detach, &client, output)).await
     }
@@ -159,7 +165,7 @@ pub fn print_healed(job: &v1::Job, report: &v1::HealReport, output: &mut Output)
     if *damaged_files == 0 {
         return Ok(());
     }
-    output.line("`holdfast fs damaged` lists them all. A journal or an older backup may have a version to restore")?;
+    output.line("`holdfast fs damaged` lists them all. The backups may have an earlier version to restore")?;
     Err(CliError::DamageFound { findings: *damaged_files })
 }
 

@@ -1,6 +1,7 @@
 //! A repository's objects and blocks as of one commit, regardless of the backups that use them.
 //!
-//! Deduplication and healing look blocks up here. Verification compares the [`objects`] with the site, repairs the
+//! Deduplication looks blocks up here, and healing in a [`search`] that includes the journals.
+//! Verification compares the [`objects`] with the site, repairs the
 //! [`metadata`], and names the [`files`] that lost data. Only [`Inventory::read_block`] needs the private key.
 
 mod dates;
@@ -8,12 +9,14 @@ mod files;
 mod journals;
 mod metadata;
 mod objects;
+mod search;
 
 pub use dates::{Rewrite, UploadDates, Watermark};
 pub use files::{DamagedFile, DamagedFiles};
 pub use journals::JournalFindings;
 pub use metadata::MetadataRepair;
 pub use objects::ObjectListing;
+pub use search::{BlockSearch, FoundBlock};
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -106,7 +106,7 @@ fn versions(file: &v1::LostFile) -> String {
 fn backups(file: &v1::LostFile) -> String {
     let copy = |copy: &v1::LostFileCopy| match copy.backup {
         Some(number) => format!("backup {number} of policy {} at site {} has the data", copy.policy, copy.site),
-        None => format!("an older backup at site {} has the data", copy.site),
+        None => format!("an older backup or a journal at site {} has the data", copy.site),
     };
     let unchecked = file.unchecked_sites.iter().map(|site| format!("site {site} cannot be read"));
     let parts: Vec<_> = file.copies.iter().map(copy).chain(unchecked).collect();

@@ -10,7 +10,8 @@ use std::ffi::OsString;
 use bytes::Bytes;
 use clap::Args;
 use client::{Client, ClientError, printable};
-use repo::Inventory;
+use repo::{BlockSearch, Inventory};
+use restore::Spool;
 use serde_json::json;
 use types::Extent;
 use wire::v1;
@@ -56,6 +57,7 @@ enum Outcome {
 
 pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()> {
     let inventory = Inventory::of(&Box::pin(arguments.repository.list()).await?);
+    let mut search = BlockSearch::new(inventory, Spool::for_replay());
     let client = invocation.connect().await?;
     let output = &mut invocation.output;
     let snapshot = match arguments.snapshot {
@@ -73,10 +75,10 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     while let Some(block) = found.next().await? {
         batch.push(block);
         if batch.len() == BATCH {
-            Box::pin(heal(&inventory, &client, std::mem::take(&mut batch), &mut totals, output)).await?;
+            Box::pin(heal(&mut search, &client, std::mem::take(&mut batch), &mut totals, output)).await?;
         }
     }
-    Box::pin(heal(&inventory, &client, batch, &mut totals, output)).await?;
+    Box::pin(heal(&mut search, &client, batch, &mut totals, output)).await?;
     let Totals { healed, bytes, lost } = totals;
     // Nodes take some seconds to record a failed read.
     let scope = if arguments.quick { " among those known to be damaged; omit --quick to read all" } else { "" };
@@ -95,14 +97,15 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
 
 /// Restores the blocks of some extents, and prints the outcome for each file.
 async fn heal(
-    inventory: &Inventory,
+    search: &mut BlockSearch,
     client: &Client,
     extents: Vec<(Bytes, Extent)>,
     totals: &mut Totals,
     output: &mut Output,
 ) -> Result<()> {
-    let digests: BTreeSet<_> = extents.iter().map(|(_, extent)| inventory.keys().keyed(&extent.digest)).collect();
-    let copies = inventory.find_blocks(&digests).await?;
+    let digests: BTreeSet<_> = extents.iter().map(|(_, extent)| search.keys().keyed(&extent.digest)).collect();
+    let mut found = BTreeMap::new();
+    search.find(digests, &mut found).await?;
     let mut blocks = BTreeMap::new();
     let mut files = BTreeMap::new();
     for (path, extent) in extents {
@@ -115,8 +118,10 @@ async fn heal(
                 unknown.insert(file.clone())
             }
             Entry::Vacant(unknown) => {
-                let rows = copies.get(&inventory.keys().keyed(&extent.digest)).map_or(&[][..], Vec::as_slice);
-                let data = inventory.read_block(rows).await?;
+                let data = match found.get(&search.keys().keyed(&extent.digest)) {
+                    Some(block) => block.read().await?,
+                    None => None,
+                };
                 unknown.insert(restore(client, extent, data, totals).await?)
             }
         };

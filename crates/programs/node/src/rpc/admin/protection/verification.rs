@@ -169,7 +169,8 @@ impl Verification for AdminService {
         let accepted = Box::pin(acceptor.accept(after)).await?;
         if accepted.next.is_none() {
             // The leader's task would do this too, but until then the status would report that a backup may have the data.
-            let _left_to_the_task = member.platform.clock.timeout(SEARCH_WAIT, lost_files::search_sites(member)).await;
+            let search = lost_files::search_sites(member, lost_files::SITE_TIMEOUT);
+            let _left_to_the_task = member.platform.clock.timeout(SEARCH_WAIT, search).await;
         }
         Ok(Response::new(v1::AcceptLossResponse {
             given_up_blocks: accepted.given_up,
