@@ -1,17 +1,25 @@
 //! The copies of the metadata on the volumes, and what is rebuilt from them
 //! (docs/protocols/storage-cluster.md#copies-of-the-metadata).
 
-use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use std::{fs, io};
 
 use memchr::memmem::find;
+use runtime::{FileHook, FileOperation};
 use sim::cluster::patient::eventually;
 use sim::cluster::{Cli, Cluster, simulate, sleep};
+use sim::disk::Timing;
 
-use super::damaged_metadata::{damage_entry, damage_family, flip_bit, store_and_shorten_logs, until_stored};
+use super::damaged_metadata::{
+    damage_entry, damage_family, flip_bit, remove_copy, store_and_shorten_logs, until_stored,
+};
 use super::rollbacks::copy;
 use super::runbooks::{put, shell};
+use crate::backup::bucket::{Bucket, Refusal};
+use crate::remedies::Admin;
 use crate::support::runbooks::{assert_stored, blocks, start, stop, until_copies, until_healthy};
 use crate::support::{assert_same, files_under};
 
@@ -180,6 +188,29 @@ fn tiered_files_need_the_kit_and_stay_readable_with_it() {
 }
 
 #[test]
+fn instant_recovery_needs_the_kit_and_goes_on_with_it() {
+    simulate(|| {
+        let mut old = Cluster::formed(1).unwrap();
+        let bucket = Bucket::add(&old.cli(1), "");
+        put(&old.cli(1), "saved");
+        old.cli(1).all_ok(&["policy create daily --site cloud /", "backup run daily"]);
+        old.node(1).kill().unwrap();
+        let mut cluster = Cluster::formed(1).unwrap();
+        let cli = cluster.cli(1).in_dir(old.dir());
+        bucket.refuse(|request| {
+            (request.name.starts_with("objects/") && request.length > 50_000).then_some(Refusal::Stalled)
+        });
+        cli.ok("cluster recover --kit DIR/kit --credentials-file DIR/credentials --instant");
+        sleep(LAG);
+        lose_system_disk(&mut cluster, 1);
+        bucket.accept_all();
+        assert_refused(&mut cluster, "--import DIR/n1/volume", "An instant recovery");
+        import(&mut cluster, &format!("--import DIR/n1/volume --kit {}", old.path("kit").display()));
+        assert_stored(&cli, "saved");
+    });
+}
+
+#[test]
 fn disks_that_are_older_than_the_backup_need_consent() {
     simulate(|| {
         let mut cluster = Cluster::formed(1).unwrap();
@@ -323,6 +354,78 @@ fn lone_node_rebuilds_a_damaged_state_without_a_loss() {
             assert_eq!(cli.rows("cluster holds").len(), 0);
             until_copies(&cli, 2);
         }
+    });
+}
+
+#[test]
+fn full_data_directory_postpones_a_repair_and_costs_nothing() {
+    simulate(|| {
+        let mut cluster = lone_node();
+        let cli = cluster.cli(1);
+        store_and_shorten_logs(&mut cluster, &[1]);
+        stop(&mut cluster, &[1]);
+        fs::remove_dir_all(cluster.path("n1/data/raft/state")).unwrap();
+        let room = Arc::new(NoRoomForCopy(AtomicBool::new(true)));
+        cluster.node(1).machine().set_file_hook(Arc::<NoRoomForCopy>::clone(&room));
+        let _started = cluster.node(1).start();
+        eventually("the node to exit", || !cluster.node(1).is_running());
+        launch(&mut cluster, "--repair");
+        eventually("the repair to end", || !cluster.node(1).is_running());
+        let failure = cluster.node(1).failure().unwrap().to_string();
+        assert!(failure.contains("No space left") && !failure.contains("recover from the backups"), "{failure}");
+
+        room.0.store(false, Ordering::Relaxed);
+        start(&mut cluster, &[1]);
+        until_stored(&cluster, 1, "precious");
+        assert_eq!(cli.rows("cluster holds").len(), 0);
+    });
+}
+
+/// While it is set, the directory in which a repair restores a copy takes no data.
+struct NoRoomForCopy(AtomicBool);
+
+impl FileHook for NoRoomForCopy {
+    fn before(&self, operation: FileOperation, path: &Path) -> io::Result<()> {
+        let is_refused = operation == FileOperation::Write && path.to_string_lossy().contains("incoming-copy");
+        if is_refused && self.0.load(Ordering::Relaxed) {
+            Err(io::Error::from_raw_os_error(libc::ENOSPC))
+        } else {
+            Ok(())
+        }
+    }
+}
+
+#[test]
+fn hold_does_not_hide_that_no_copy_is_left() {
+    simulate(|| {
+        let mut cluster = Cluster::formed(1).unwrap();
+        let cli = cluster.cli(1);
+        until_copies(&cli, 1);
+        lose_system_disk(&mut cluster, 1);
+        import(&mut cluster, "--import DIR/n1/volume");
+        until_copies(&cli, 1);
+        Admin::on(&cluster, 1).fill_file_system("n1/volume", 0);
+        cli.ok("fs mkdir /uncopied");
+        eventually("the alert", || cli.run("status").text().contains("metadata_not_copied"));
+        assert_eq!(cli.json("cluster holds")["id"], "metadata_repaired");
+    });
+}
+
+#[test]
+fn copy_that_is_written_again_holds_up_no_deletion() {
+    simulate(|| {
+        let mut cluster = Cluster::formed_with(3, "[blocks]\nreserve_mib = 1\ncapacity_mib = 32\n").unwrap();
+        let cli = cluster.cli(1);
+        put(&cli, "doomed");
+        until_copies(&cli, 2);
+        stop(&mut cluster, &[2]);
+        remove_copy(&cluster, 2);
+        // The new checkpoint takes minutes.
+        cluster.node(2).machine().device("volume/metadata").set_timing(Timing::HDD.with_rate(100));
+        start(&mut cluster, &[2]);
+        eventually("the removal", || cli.try_ok("fs rm /doomed").is_ok());
+        eventually("the deletion", || cli.rows("node list")[0]["block_bytes"] == 0);
+        assert!(!has_copy(&cluster, 2) || cli.json("cluster status")["survival"]["metadata_copies"] == 1);
     });
 }
 
