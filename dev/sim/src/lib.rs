@@ -32,7 +32,7 @@ pub use access::access;
 pub use disk::{Drive, Image, Trouble};
 pub use interpose::{cpu_time, end_on_closed_pipe};
 pub use locks::locks;
-pub use metadata::metadata;
+pub use metadata::{data_files, metadata};
 pub use net::DEFAULT_LATENCY;
 pub use nodes::Nodes;
 pub use roles::roles;

@@ -86,6 +86,8 @@ enum Scenario {
     Roles,
     /// Lose, damage and revert the data directories of one to five nodes, and import or repair from the copies on the volumes
     Metadata,
+    /// Flip a bit in each kind of file of a lone node's data directory, and delete each, in turn
+    DataFiles,
     /// Write large files over limited links while forwarders die or stall, a client lies, and the export becomes read-only
     Streams,
     /// Leave a cluster with a mount, backups, Object Lock and tiering alone for years, and measure what grows
@@ -110,6 +112,7 @@ impl Scenario {
             Self::Access => sim::access(world),
             Self::Roles => sim::roles(world, bug),
             Self::Metadata => sim::metadata(world, bug),
+            Self::DataFiles => sim::data_files(world),
             Self::Streams => sim::streams(world),
             Self::Years => sim::years(world, life),
             Self::Store => scenarios::store(world),

@@ -1,7 +1,6 @@
 //! What happens to the data directories and the copies, and what the runbooks say to do about it.
 
 use std::fs;
-use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -9,6 +8,7 @@ use consensus::FoundCopy;
 use runtime::Files;
 use serde_json::Value;
 
+use super::data_files::files_under;
 use super::ledger::Loss;
 use super::{DEADLINE, History};
 use crate::Failure;
@@ -49,20 +49,31 @@ impl History {
         pick(&self.seed, choices)(self)
     }
 
-    fn data_dir(&self, node: usize) -> PathBuf {
+    pub(super) fn data_dir(&self, node: usize) -> PathBuf {
         self.cluster.path(&format!("n{node}/data"))
     }
 
-    fn disks_of(&self, node: usize) -> Vec<String> {
+    pub(super) fn disks_of(&self, node: usize) -> Vec<String> {
         if node == 1 { self.disks.clone() } else { vec![format!("n{node}/volume")] }
     }
 
-    fn lose_directory(&mut self, node: usize) -> Result<(), Failure> {
-        self.cluster.node(node).kill()?;
-        fs::remove_dir_all(self.data_dir(node)).map_err(file_failure)
+    /// Kills a node, and counts what that interrupts.
+    pub(super) fn kill(&mut self, node: usize) -> Result<(), Failure> {
+        if self.is_writing_checkpoint(node) {
+            self.note("kill during a checkpoint");
+        }
+        if self.is_receiving_snapshot(node) {
+            self.note("kill during a Raft snapshot");
+        }
+        self.cluster.node(node).kill()
     }
 
-    fn restart(&mut self, node: usize) -> Result<(), Failure> {
+    fn lose_directory(&mut self, node: usize) -> Result<(), Failure> {
+        self.kill(node)?;
+        Files::real().remove_dir_all(&self.data_dir(node)).map_err(|error| Failure::new("file", error))
+    }
+
+    pub(super) fn restart(&mut self, node: usize) -> Result<(), Failure> {
         self.end_partition();
         self.cluster.node(node).start()?;
         let cli = self.cluster.cli(node);
@@ -82,9 +93,22 @@ impl History {
         self.import(first)?;
         for node in (1..=self.members).filter(|node| *node != first) {
             self.cluster.node(node).start()?;
+            if self.one_in(5) {
+                self.interrupt_join(node, first)?;
+                return self.lose_all_directories();
+            }
             self.cluster.join(node, first)?;
         }
         Ok(Loss::LastSeconds)
+    }
+
+    /// Lets a node join until it receives the imported state, which no log leads to.
+    fn interrupt_join(&self, node: usize, through: usize) -> Result<(), Failure> {
+        let token = wait_for("a token", DEADLINE, || self.cluster.cli(through).try_ok("cluster token"))?.text();
+        let join = self.cluster.cli(node).start(&["cluster", "join", token.trim()]);
+        self.watch(|| self.is_receiving_snapshot(node));
+        join.kill();
+        Ok(())
     }
 
     /// Imports the disks of a node. A disk that the copy does not list is left out, as the refusal advises.
@@ -131,6 +155,7 @@ impl History {
     /// Waits until the cluster survives the loss of any node, which it does not while it grows or is partitioned.
     pub(super) fn until_settled(&mut self) -> Result<(), Failure> {
         self.end_partition();
+        self.make_room()?;
         let is_settled = || {
             let nodes = self.cli().run_json("node list").rows();
             let voters = nodes.iter().filter(|node| node["role"] != "learner").count();
@@ -145,7 +170,7 @@ impl History {
     /// Takes an image of a node's data directory, changes files, and then kills the node and puts the image back.
     fn revert(&mut self, node: usize) -> Result<(), Failure> {
         let (dir, image) = (self.data_dir(node), self.cluster.path("image"));
-        self.cluster.node(node).kill()?;
+        self.kill(node)?;
         copy_tree(&dir, &image).map_err(file_failure)?;
         self.restart(node)?;
         self.change_files()?;
@@ -174,7 +199,7 @@ impl History {
     fn lose_copy(&mut self) -> Result<Loss, Failure> {
         self.note("loss of a copy");
         let node = self.any_member();
-        self.cluster.node(node).kill()?;
+        self.kill(node)?;
         let _may_have_none =
             fs::remove_dir_all(self.cluster.path(&pick(&self.seed, &self.disks_of(node))).join("metadata"));
         self.restart(node).map(|()| Loss::Nothing)
@@ -183,7 +208,7 @@ impl History {
     fn damage_state(&mut self) -> Result<Loss, Failure> {
         self.note("damaged state");
         let node = self.any_member();
-        self.cluster.node(node).kill()?;
+        self.kill(node)?;
         let mut tables = files_under(&self.data_dir(node).join("raft/state"));
         tables.retain(|path| path.extension().is_some_and(|kind| kind == "sst"));
         if !tables.is_empty() {
@@ -191,68 +216,6 @@ impl History {
         }
         self.restart(node).map(|()| Loss::Nothing)
     }
-
-    /// Flips a bit in any file of the only node's data directory, or deletes the file, after a crash or a clean stop.
-    fn damage_file(&mut self) -> Result<Loss, Failure> {
-        let has_crashed = self.one_in(2);
-        if has_crashed {
-            self.cluster.node(1).kill()?;
-        } else {
-            self.cluster.node(1).terminate(DEADLINE)?;
-        }
-        let dir = self.data_dir(1);
-        let kind_of = |path: &PathBuf| kind(path.strip_prefix(&dir).unwrap_or(path));
-        let mut files = files_under(&dir);
-        files.retain(|path| kind_of(path).is_some() && path.metadata().is_ok_and(|found| found.len() > 0));
-        // The log and the tables have most of the bytes, and are not left to chance.
-        let wanted = pick(&self.seed, &["", "", "raft/log/", ".sst"]);
-        if files.iter().any(|path| path.to_string_lossy().contains(wanted)) {
-            files.retain(|path| path.to_string_lossy().contains(wanted));
-        }
-        let path = pick(&self.seed, &files);
-        let kind = kind_of(&path).unwrap_or_default();
-        if self.one_in(3) && !is_shared_secret(&kind) {
-            self.note(&format!("deleted {kind}"));
-            fs::remove_file(&path).map_err(file_failure)?;
-        } else {
-            self.note(&format!("flipped a bit in {kind}"));
-            self.flip_bit(&path)?;
-        }
-        self.restart(1)?;
-        Ok(if has_crashed && kind.starts_with("raft/log/") { Loss::LastSeconds } else { Loss::Nothing })
-    }
-
-    /// Flips a bit before the zeros with which a file may be preallocated.
-    fn flip_bit(&self, path: &Path) -> Result<(), Failure> {
-        let bytes = fs::read(path).map_err(file_failure)?;
-        let at = self.seed.below(bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0) as u64 + 1);
-        let flipped = bytes.get(at as usize).copied().unwrap_or(0) ^ (1 << self.seed.below(8));
-        fs::File::options()
-            .write(true)
-            .open(path)
-            .and_then(|file| file.write_all_at(&[flipped], at))
-            .map_err(file_failure)
-    }
-}
-
-/// Returns the path of a file in the data directory without its numbers; `None` if no start reads it.
-fn kind(path: &Path) -> Option<String> {
-    let path = path.to_str()?;
-    let is_unused = ["raft/damaged", "scratch/", "/checkpoint-"].iter().any(|part| path.contains(part));
-    (!is_unused).then(|| path.chars().filter(|letter| !letter.is_ascii_digit()).collect())
-}
-
-/// The deletion of such a file is final, because that is how an administrator takes a secret from a node.
-fn is_shared_secret(kind: &str) -> bool {
-    ["keystore/authority.key", "keystore/gear.seed"].contains(&kind)
-}
-
-/// Lists files in an order that does not depend on the file system.
-fn files_under(dir: &Path) -> Vec<PathBuf> {
-    let mut entries: Vec<PathBuf> =
-        fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
-    entries.sort();
-    entries.into_iter().flat_map(|path| if path.is_dir() { files_under(&path) } else { vec![path] }).collect()
 }
 
 fn copy_tree(from: &Path, to: &Path) -> std::io::Result<()> {
@@ -265,6 +228,6 @@ fn copy_tree(from: &Path, to: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-fn file_failure(error: std::io::Error) -> Failure {
+pub(super) fn file_failure(error: std::io::Error) -> Failure {
     Failure::new("file", error)
 }

@@ -2,19 +2,23 @@
 //! (docs/protocols/storage-cluster.md#copies-of-the-metadata).
 //!
 //! In each step, a user changes files, the cluster may begin to grow, to move a volume or to be partitioned, and one of the
-//! [`disasters`] follows within seconds. An administrator then does what the runbooks say. The [`Ledger`] checks what is left.
+//! [`disasters`] follows within seconds, or at one of the rare [`moments`]. An administrator then does what the runbooks say. The
+//! [`Ledger`] checks what is left.
 
+mod data_files;
 mod disasters;
 mod ledger;
+mod moments;
 
 use std::fs;
 use std::time::Duration;
 
 use runtime::Seed;
 
+pub use self::data_files::data_files;
 use self::ledger::Ledger;
 use crate::cluster::patient::wait_for;
-use crate::cluster::{Cli, Cluster, sleep, within};
+use crate::cluster::{Cli, Cluster, Command, sleep, within};
 use crate::run::pick;
 use crate::{Bug, Failure, World};
 
@@ -23,7 +27,8 @@ const DEADLINE: Duration = Duration::from_mins(3);
 /// The lag that the status may show while nothing is wrong.
 const LAG_SECONDS_MAX: u64 = 5;
 /// Short ticks end the quarantine of freed replicas after two seconds, and a short log is soon replaced by checkpoints and Raft snapshots.
-const TABLES: &str = "[sessions]\nlease_seconds = 12\n[metadata]\nlog_entries = 1000\n";
+const TABLES: &str =
+    "[sessions]\nlease_seconds = 12\n[metadata]\nlog_entries = 1000\nkeep_log_for_absent_nodes = false\n";
 /// Such volumes are nearly full from the start, and so delete without a quarantine.
 const SMALL_VOLUMES: &str = "[blocks]\nreserve_mib = 1\ncapacity_mib = 32\n";
 
@@ -36,7 +41,11 @@ pub fn metadata(world: &World, bug: Option<Bug>) -> Result<(), Failure> {
         world.enable_fault_point(point, 1);
     }
     within(world, || {
-        let mut history = History::form(world)?;
+        let seed = world.seed("size");
+        // Most clusters are small, because the large ones take most of the CPU time.
+        let members = pick(&seed, &[1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 2, 2, 3, 3, 3, 4]);
+        let spares = usize::from(seed.below(if members == 1 { 6 } else { 2 }) == 0);
+        let mut history = History::form(world, members, spares)?;
         (0..STEPS).try_for_each(|_| history.step())?;
         history.insist("fsck")
     })
@@ -50,25 +59,36 @@ struct History {
     members: usize,
     /// The directories of the first node's volumes, below the cluster's. Only a node that stays alone has several.
     disks: Vec<String>,
+    has_small_volumes: bool,
+    /// Whether ballast fills them.
+    is_full: bool,
     /// The node that is cut off from the others.
     isolated: Option<usize>,
     ledger: Ledger,
 }
 
 impl History {
-    fn form(world: &World) -> Result<Self, Failure> {
+    fn form(world: &World, members: usize, spares: usize) -> Result<Self, Failure> {
         let seed = world.seed("metadata");
-        // Most clusters are small, because the large ones take most of the CPU time.
-        let members = pick(&seed, &[1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 2, 2, 3, 3, 3, 4]);
-        let spares = usize::from(seed.below(if members == 1 { 6 } else { 2 }) == 0);
-        let tables = format!("{TABLES}{}", pick(&seed, &["", SMALL_VOLUMES]));
+        let has_small_volumes = seed.below(2) == 0;
+        let tables = format!("{TABLES}{}", if has_small_volumes { SMALL_VOLUMES } else { "" });
         let configure = |node: &mut crate::cluster::Daemon| node.configure(&tables).expect("the file is writable");
         let cluster = Cluster::start_prepared(members + spares, configure)?;
         cluster.cli(1).try_ok(&format!("cluster init --bootstrap-expect {}", if members < 3 { 1 } else { 3 }))?;
         (2..=members).try_for_each(|node| cluster.join(node, 1))?;
         let ledger = Ledger::new(world);
         let disks = vec!["n1/volume".to_owned()];
-        let history = Self { world: world.clone(), seed, cluster, members, disks, isolated: None, ledger };
+        let history = Self {
+            world: world.clone(),
+            seed,
+            cluster,
+            members,
+            disks,
+            has_small_volumes,
+            is_full: false,
+            isolated: None,
+            ledger,
+        };
         history.note(&format!("cluster of {members}"));
         history.insist("cluster status --wait")?;
         Ok(history)
@@ -85,12 +105,16 @@ impl History {
             self.change_files()?;
             self.pause(1500);
         }
+        let writer = self.reach_moment()?;
         let loss = self.disaster()?;
+        writer.iter().for_each(Command::kill);
         self.ledger.check(&self.cli(), loss)?;
-        self.release_holds()
+        self.release_holds()?;
+        self.remove_ballast()
     }
 
     fn change_files(&mut self) -> Result<(), Failure> {
+        self.make_room()?;
         (0..=self.seed.below(2)).try_for_each(|_| self.ledger.change(&self.cli()))
     }
 
@@ -109,10 +133,6 @@ impl History {
                 self.isolated = Some(self.any_member());
                 self.set_links(World::hold);
                 Ok(())
-            }
-            2 if self.one_in(3) => {
-                self.note("many entries");
-                self.fill_log()
             }
             _ => Ok(()),
         }
@@ -141,18 +161,6 @@ impl History {
             self.disks.push(new);
         }
         Ok(())
-    }
-
-    /// Makes the log outgrow its limit, with changes that the ledger ignores.
-    fn fill_log(&self) -> Result<(), Failure> {
-        let dir = self.cluster.path("filler");
-        fs::create_dir_all(&dir).expect("the world's directory is writable");
-        for number in 0..1100 {
-            let mut bytes = [0; 4000];
-            self.seed.fill(&mut bytes);
-            fs::write(dir.join(number.to_string()), bytes).expect("the world's directory is writable");
-        }
-        self.insist("fs put -r DIR/filler /.filler")
     }
 
     /// Waits until the status shows a copy, whose lag must be the normal one.

@@ -88,6 +88,12 @@ fn nodes_lose_their_data_directories() {
 }
 
 #[test]
+fn lone_node_survives_damage_to_each_of_its_files_in_turn() {
+    let (has_passed, report) = simulate("--scenario data-files --seed 1");
+    assert!(has_passed && report.contains("deleted keystore/authority.key"), "{report}");
+}
+
+#[test]
 fn lone_node_lives_for_twelve_days() {
     let (has_passed, report) = simulate("--scenario years --seed 119 --days 12 --wakings 1");
     assert!(has_passed && report.contains("table tiered") && report.contains("restored-backup"), "{report}");
