@@ -5,6 +5,7 @@ the foreground, without its mount point. All but Holdfast need private network, 
 Given hard disks, a system keeps its data on them, and any separate metadata store in the directory.
 """
 
+import json
 import signal
 import subprocess
 import uuid
@@ -67,9 +68,16 @@ def running(cluster, file_audit):
                 cluster.cli("disk", "add", str(cluster.node(number) / "volume"), "--class", "ssd", node=number)
         if not file_audit:
             cluster.cli("audit", "--files", "--set-size", "0")
+        wait_until(lambda: has_copied_metadata(cluster), "the copies of the metadata")
         yield admin_command(cluster)
     finally:
         cluster.stop()
+
+
+def has_copied_metadata(cluster):
+    """The first copies are written once, in a new cluster's first seconds. A baseline may not keep any."""
+    survival = json.loads(cluster.cli("--json", "cluster", "status"))["survival"] or {"metadata_copies": 0}
+    return survival.get("metadata_copies", 2) >= min(2, cluster.nodes)
 
 
 @contextmanager
