@@ -314,7 +314,7 @@ fn tree_changes() -> Vec<Change> {
         create("device", FileKind::CharDevice, Content::Device(Device { major: 1, minor: 3 })),
         Change::Link { lin: FILE, parent: DIRECTORY, name: name("other") },
         Change::Write { lin: FILE, content, mtime: Some(TIME) },
-        Change::CreateSnapshot { name: "before".to_owned() },
+        Change::cluster_snapshot("before"),
         Change::SetXattr { lin: FILE, name: "user.a".into(), value: "b".into(), mode: XattrMode::Any },
         Change::SetAttributes { lin: LINK, changes: AttributeChanges::default() },
         Change::Rename(Rename {
@@ -371,7 +371,7 @@ fn snapshot_changes() -> Vec<Change> {
     let content = Content::Extents(vec![new_extent(5, 100)]);
     let [_, node, _] = NODES;
     vec![
-        Change::CreateSnapshot { name: "after".to_owned() },
+        Change::cluster_snapshot("after"),
         Change::DeleteSnapshot { snapshot: AFTER },
         Change::DropStep { snapshot: AFTER, rows_max: 10 },
         create("passing", FileKind::File, Content::Empty),

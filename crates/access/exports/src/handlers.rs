@@ -170,15 +170,13 @@ impl Exports for ExportsService {
         request: Request<v1::VisibleSnapshotsRequest>,
     ) -> RpcResult<v1::VisibleSnapshotsResponse> {
         let context = self.0.context()?;
-        if admit(&context.files, &request).await?.export.is_some_and(|export| export.no_snapshots) {
+        let export = admit(&context.files, &request).await?.export;
+        if export.as_ref().is_some_and(|export| export.no_snapshots) {
             return Ok(Response::new(v1::VisibleSnapshotsResponse::default()));
         }
-        let v1::VisibleSnapshotsRequest { known_count, known_newest } = request.into_inner();
-        let visible = context.state.read(|view| view.visible_snapshots()).await?;
-        let is_known =
-            visible.len() as u64 == known_count && visible.last().is_some_and(|newest| newest.id.0 == known_newest);
-        let snapshots = if is_known { Vec::new() } else { visible.iter().cloned().map(Into::into).collect() };
-        Ok(Response::new(v1::VisibleSnapshotsResponse { snapshots, is_known }))
+        let root = export.map_or(Lin::ROOT, |export| export.root);
+        let request = request.into_inner();
+        Ok(Response::new(context.state.read(move |view| crate::snapshots::visible(&view, root, &request)).await?))
     }
 }
 

@@ -16,6 +16,7 @@ mod homes;
 mod lists;
 mod permissions;
 mod recycle;
+mod snapshots;
 
 use std::sync::Arc;
 

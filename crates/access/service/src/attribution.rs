@@ -104,7 +104,7 @@ impl Admission {
 
     /// Records the source of a committed clone as read. If its snapshot is gone by now, the live file stands for it.
     fn audit_clone(&self, head: &View, clone: &CloneRange) -> Result<()> {
-        let saved = clone.snapshot.and_then(|snapshot| head.at(snapshot).ok());
+        let saved = clone.snapshot.and_then(|snapshot| head.at_covered(snapshot).ok());
         self.audit_read(saved.as_ref().unwrap_or(head), clone.from)
     }
 

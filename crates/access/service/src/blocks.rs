@@ -175,7 +175,7 @@ fn check_used_by(view: &View, admission: &Admission, file: &v1::BlockUse, ids: &
     if file.offsets.len() != ids.len() {
         return Err(too_many("offsets", file.offsets.len()).into());
     }
-    let view = file.snapshot.map_or_else(|| view.clone().served(), |snapshot| view.at(SnapshotId(snapshot)))?;
+    let view = file.snapshot.map_or_else(|| view.clone().served(), |snapshot| view.at_covered(SnapshotId(snapshot)))?;
     let lin = Lin(file.lin);
     admission.authorize(&view, lin, Need::Read)?;
     for (id, &offset) in ids.iter().zip(&file.offsets) {

@@ -64,10 +64,10 @@ impl NamespaceService {
         let Some(snapshot) = snapshot.map(SnapshotId) else {
             return Ok(state.recalling(|| state.read(served(read.clone()))).await?);
         };
-        let local = state.read_local(move |view| Ok::<_, ClusterError>(view.at(snapshot).ok())).await?;
+        let local = state.read_local(move |view| Ok::<_, ClusterError>(view.at_covered(snapshot).ok())).await?;
         let view = match local {
             Some(view) => view,
-            None => state.read(move |view| view.at(snapshot)).await?,
+            None => state.read(move |view| view.at_covered(snapshot)).await?,
         };
         Ok(blocking(move || read(view)).await?)
     }

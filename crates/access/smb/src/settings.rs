@@ -646,6 +646,7 @@ pub mod tests {
             state: SnapshotState::Live,
             pins: 0,
             locked_until: None,
+            root: None,
         }
     }
 

@@ -96,7 +96,7 @@ pub use fs::path::{RelativePath, path_components, paths_overlap};
 pub use fs::quota::{Account, FileOwner, Limits, Quota, QuotaOperation, QuotaState, Resource};
 pub use fs::range::{Append, CLONE_ALIGNMENT, Clearing, CloneRange, Rewrite};
 pub use fs::removed::RemovedDirectory;
-pub use fs::snapshot::{Snapshot, SnapshotState};
+pub use fs::snapshot::{Snapshot, SnapshotRoot, SnapshotState};
 pub use id::{
     BlockId, ClusterId, Digest, Epoch, Fence, Generation, Incarnation, JobId, Lin, NodeId, PgId, PgVersion, PolicyId,
     PoolId, RepositoryId, Revision, ScheduleId, SessionId, SetId, SiteId, SnapshotId, VolumeId,

@@ -155,6 +155,8 @@ error_codes! {
     FileError = "file_error", "A call of the `Files` service failed with an error number.";
     OverQuota = "over_quota", "A quota would be exceeded.";
     CrossesAccessList = "crosses_access_list", "An inode would be moved or linked between directories with different access lists.";
+    NotCovered = "not_covered", "The path is outside the directory that the snapshot covers.";
+    NoDirectory = "no_directory", "The path of a snapshot or a snapshot schedule names no directory.";
     CrossesQuota = "crosses_quota", "An inode with contents or several links would move between directory quotas.";
     QuotaTooDeep = "quota_too_deep", "A directory quota would be nested too deeply.";
     NoQuota = "no_quota", "The account has no quota.";

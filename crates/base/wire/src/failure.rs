@@ -240,6 +240,8 @@ fn details(error: &OperationError) -> (ErrorCode, BTreeMap<String, String>) {
             (ErrorCode::OverQuota, fields!(account, resource, used, needed, limit))
         }
         OperationError::CrossesAccessList { lin } => (ErrorCode::CrossesAccessList, fields!(lin)),
+        OperationError::NotCovered { snapshot } => (ErrorCode::NotCovered, fields!(snapshot)),
+        OperationError::NoDirectory { path, .. } => (ErrorCode::NoDirectory, fields!(path)),
         OperationError::CrossesQuota { lin } => (ErrorCode::CrossesQuota, fields!(lin)),
         OperationError::TooManyOpenHandles { session, limit } => {
             (ErrorCode::TooManyOpenHandles, fields!(session, limit))
@@ -454,6 +456,25 @@ const fn error_kind(code: Code) -> ErrorKind {
         Code::Unimplemented => ErrorKind::Unsupported,
         Code::Internal | Code::Ok => ErrorKind::Internal,
     }
+}
+
+/// Checks that a snapshot has everything that was at and below a path. A rollback would take the rest for new, and delete it.
+///
+/// # Errors
+/// `NotCovered`, which names the snapshot and its directory.
+pub fn require_covered(snapshot: &types::Snapshot, path: &[u8]) -> Result<(), Failure> {
+    use types::problem::Span;
+
+    if snapshot.covers(path) {
+        return Ok(());
+    }
+    let reason = types::text!(
+        "snapshot {} covers only {}, and not {}: name a path in that directory, or use another snapshot",
+        Span::snapshot(&snapshot.name),
+        Span::path(snapshot.path()),
+        Span::path(String::from_utf8_lossy(path).escape_debug()),
+    );
+    Err(Failure::explained(ErrorKind::InvalidRequest, ErrorCode::NotCovered, reason))
 }
 
 #[cfg(test)]

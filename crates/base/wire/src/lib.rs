@@ -41,7 +41,7 @@ pub use convert::time::{duration_message, seconds_message, whole_seconds};
 pub use endpoint::{ConnectError, Endpoint, FRAME_LENGTH_MAX, REQUEST_TIMEOUT_MAX};
 pub use error_code::ErrorCode;
 pub use expansion::{DecodeBudget, with_decode_budget};
-pub use failure::{Failure, invalid_setting, refused_setting};
+pub use failure::{Failure, invalid_setting, refused_setting, require_covered};
 pub use identity::{Authority, ClientTls, Identity, KnownServers, install_crypto_provider};
 pub use invalid::{InvalidMessage, duration, each, time, uuid};
 pub use job::{JobDetails, JobName, JobNameError};

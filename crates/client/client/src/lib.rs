@@ -39,7 +39,7 @@ pub use file::temporary::{TEMPORARY_PREFIX, is_temporary, temporary_name};
 pub use file::update::{FileUpdate, PATCH_LENGTH_MAX, Published, StagedUpdate, UPDATE_RANGES_MAX};
 pub use file::writer::FileWriter;
 pub use namespace::Parts;
-pub use namespace::export::Attachment;
+pub use namespace::export::{Attachment, TaggedSnapshots};
 pub use namespace::inode::{Entry, ExtentPage, Inode, StatFs, StoredContent};
 pub use namespace::locks::NamedLock;
 pub use namespace::metadata::metadata_changes;

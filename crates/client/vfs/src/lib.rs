@@ -119,7 +119,7 @@ pub struct Vfs {
     /// See [`Version`].
     discards: AtomicU64,
     fail_stop: OnceLock<FailStop>,
-    snapshot_names: Mutex<Arc<SnapshotNames>>,
+    snapshot_names: Mutex<Vec<Arc<SnapshotNames>>>,
     rename_snapshots: OnceLock<fn(&mut [Snapshot])>,
     windows_acls: Mutex<Option<Arc<dyn WindowsAcls>>>,
 }

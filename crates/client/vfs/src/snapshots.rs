@@ -1,7 +1,7 @@
 //! The virtual `.snapshot` directory.
 //!
-//! The names of the snapshots are cached, and the cluster confirms them for each lookup and each page of a listing. So neither
-//! is ever out of date, or costs more when there are more snapshots.
+//! A directory shows the snapshots that cover it. The most recent lists of names are cached, and for each lookup and each page of a
+//! listing the cluster says which one applies. So neither is ever out of date, or transfers more when there are more snapshots.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -16,21 +16,20 @@ use crate::{DirectoryEntry, Listing, Node, Requester, Result, Stat, Vfs, View};
 /// Each entry takes a request, so longer pages would delay the first entry.
 const PAGE_ENTRIES_MAX: usize = 128;
 const REQUESTS_MAX: usize = 16;
+/// The most lists that are cached. Directories with the same snapshots share one.
+const LISTS_MAX: usize = 32;
 
-/// The visible snapshots.
-#[derive(Default)]
+/// The visible snapshots of some directories.
 pub struct SnapshotNames {
     ids: BTreeMap<Name, SnapshotId>,
-    /// Includes those whose names no file can have.
-    count: usize,
-    newest: Option<SnapshotId>,
+    tag: u64,
 }
 
 impl Vfs {
     /// Returns a page of the snapshots in which a directory exists, sorted by name.
     pub(crate) async fn list_snapshots(&self, directory: Lin, after: Option<&Name>, limit: usize) -> Result<Listing> {
         let limit = limit.clamp(1, PAGE_ENTRIES_MAX);
-        let names = self.snapshot_names().await?;
+        let names = self.snapshot_names(directory).await?;
         let mut rest = names.ids.range::<Name, _>((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
         let mut entries = Vec::new();
         loop {
@@ -61,7 +60,7 @@ impl Vfs {
     }
 
     pub(crate) async fn lookup_snapshot(&self, directory: Lin, name: &Name) -> Result<Stat> {
-        let snapshot = self.snapshot_names().await?.ids.get(name).copied();
+        let snapshot = self.snapshot_names(directory).await?.ids.get(name).copied();
         self.enter_snapshot(directory, snapshot.ok_or(Errno::NOENT)?).await
     }
 
@@ -77,22 +76,24 @@ impl Vfs {
         }
     }
 
-    /// Returns the snapshots that the requester may see now.
-    async fn snapshot_names(&self) -> Result<Arc<SnapshotNames>> {
-        let known = Arc::clone(&self.snapshot_names.lock());
-        let changed = self.client.visible_snapshots_unless(known.count, known.newest).await?;
-        let Some(mut snapshots) = changed else { return Ok(known) };
-        let count = snapshots.len();
-        let newest = snapshots.last().map(|snapshot| snapshot.id);
-        if let Some(rename) = self.rename_snapshots.get() {
-            rename(&mut snapshots);
-        }
-        let ids = snapshots.into_iter().filter_map(|snapshot| Some((Name::new(snapshot.name).ok()?, snapshot.id)));
-        let names = Arc::new(SnapshotNames { ids: ids.collect(), count, newest });
-        // An export that hides the snapshots must not empty the cache of a server's other exports.
-        if count > 0 {
-            *self.snapshot_names.lock() = Arc::clone(&names);
-        }
+    /// Returns the snapshots of a directory that the requester may see now.
+    async fn snapshot_names(&self, directory: Lin) -> Result<Arc<SnapshotNames>> {
+        let known = self.snapshot_names.lock().clone();
+        let mut list =
+            self.client.snapshots_of_directory(directory, known.iter().map(|names| names.tag).collect()).await?;
+        let tag = list.tag;
+        let names = known.into_iter().find(|names| names.tag == tag).unwrap_or_else(|| {
+            if let Some(rename) = self.rename_snapshots.get() {
+                rename(&mut list.snapshots);
+            }
+            let ids =
+                list.snapshots.into_iter().filter_map(|snapshot| Some((Name::new(snapshot.name).ok()?, snapshot.id)));
+            Arc::new(SnapshotNames { ids: ids.collect(), tag })
+        });
+        let mut cached = self.snapshot_names.lock();
+        cached.retain(|other| other.tag != tag);
+        cached.truncate(LISTS_MAX - 1);
+        cached.insert(0, Arc::clone(&names));
         Ok(names)
     }
 

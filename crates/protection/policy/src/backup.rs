@@ -97,6 +97,9 @@ scheduled_patch! {
 scheduled_patch! {
     /// Changes to the settings of a snapshot schedule, other than its name.
     SchedulePatch for SnapshotSchedule {
+        /// Take snapshots of this directory only [default: the whole cluster]
+        #[arg(long, value_name = "PATH")]
+        path: Option<RootPath> => path;
         /// Lock each new snapshot for this long, such as 7d; nobody can delete it meanwhile
         #[arg(long, value_name = "DURATION")]
         lock_for: Option<Period> => lock_for;

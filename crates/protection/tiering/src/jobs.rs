@@ -41,7 +41,7 @@ impl Tree {
     /// The inode or the snapshot does not exist.
     pub fn new(head: &View, root: Lin, snapshot: Option<SnapshotId>) -> Result<Self> {
         let path = match snapshot {
-            Some(id) => format!("/.snapshot/{}{}", head.snapshot(id)?.name, path(&head.at(id)?, root)?),
+            Some(id) => format!("/.snapshot/{}{}", head.snapshot(id)?.name, path(&head.at_covered(id)?, root)?),
             None => path(head, root)?,
         };
         Ok(Self { root, snapshot, path })

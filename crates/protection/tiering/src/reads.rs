@@ -153,7 +153,7 @@ impl Reads {
 }
 
 fn tiered_in(view: &View, lin: Lin, snapshot: Option<SnapshotId>, range: Range<u64>) -> Result<Vec<CloudCopy>> {
-    let view = snapshot.map_or_else(|| Ok(view.clone()), |snapshot| view.at(snapshot))?;
+    let view = snapshot.map_or_else(|| Ok(view.clone()), |snapshot| view.at_covered(snapshot))?;
     let mut copies = Vec::new();
     for extent in view.list_extents(lin, range.start, BLOCKS_MAX)?.extents {
         if let FileExtent::Block(extent) = extent

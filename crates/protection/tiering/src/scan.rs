@@ -88,7 +88,7 @@ impl Scan {
 
     /// Reads the next batch from a view of the head. Blocks.
     pub fn batch(&mut self, head: &View) -> Result<Batch> {
-        let view = self.snapshot.map_or_else(|| Ok(head.clone()), |snapshot| head.at(snapshot))?;
+        let view = self.snapshot.map_or_else(|| Ok(head.clone()), |snapshot| head.at_covered(snapshot))?;
         let mut batch = Vec::new();
         for _ in 0..BATCH_PAGES {
             if batch.len() >= PAGE || batch.iter().map(LocatedExtent::length).sum::<u64>() >= BATCH_BYTES {

@@ -56,7 +56,7 @@ pub fn status(view: &View, has_key: impl Fn(u64) -> bool) -> Result<v1::TieringS
 /// # Errors
 /// The inode or the snapshot does not exist.
 pub fn describe(head: &View, lin: Lin, snapshot: Option<SnapshotId>) -> Result<v1::FileTiering> {
-    let view = snapshot.map_or_else(|| Ok(head.clone()), |snapshot| head.at(snapshot))?;
+    let view = snapshot.map_or_else(|| Ok(head.clone()), |snapshot| head.at_covered(snapshot))?;
     let mut tiered_bytes = 0;
     if view.attributes(lin)?.kind == FileKind::File && !head.tiered_usage()?.is_empty() {
         let mut scan = Scan::new(vec![lin], snapshot);

@@ -272,7 +272,7 @@ impl Passes {
 
     fn snapshot(&self) -> SnapshotId {
         let name = format!("backup-{}", self.node.cluster.view().revision().0);
-        let created = self.node.apply(Operation::Change(Change::CreateSnapshot { name }));
+        let created = self.node.apply(Operation::Change(Change::cluster_snapshot(name)));
         let Outcome::Snapshot(snapshot) = created else { panic!("no snapshot") };
         snapshot.id
     }

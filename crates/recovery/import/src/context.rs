@@ -155,7 +155,7 @@ impl ImportContext {
 
     /// Returns the snapshot of that name, and takes it unless an earlier attempt has.
     pub(crate) async fn ensure_snapshot(&self, name: String) -> Result<SnapshotId> {
-        let create = Change::CreateSnapshot { name: name.clone() };
+        let create = Change::cluster_snapshot(name.clone());
         self.propose_ignoring(ErrorKind::AlreadyExists, Operation::Change(create)).await?;
         Ok(self.state.read(move |view| view.snapshot_by_name(&name)).await?.id)
     }

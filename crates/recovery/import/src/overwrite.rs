@@ -59,7 +59,7 @@ async fn take_snapshot(context: &ImportContext) -> Result<Undo> {
     // The comparison may have taken long enough for mounts to buffer more.
     context.host.flush_holders().await?;
     let name = undo_snapshot_name("restore", &context.seed);
-    match context.state.propose(Operation::Change(Change::CreateSnapshot { name })).await? {
+    match context.state.propose(Operation::Change(Change::cluster_snapshot(name))).await? {
         Outcome::Snapshot(snapshot) => Ok(Undo { snapshot: snapshot.id, name: snapshot.name }),
         other => Err(ClusterError::unexpected("CreateSnapshot", &other).into()),
     }

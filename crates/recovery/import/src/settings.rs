@@ -273,7 +273,11 @@ fn directory_at(view: &View, path: &[u8]) -> Result<Option<Attributes>, Failure>
     let mut directory = Lin::ROOT;
     for component in path_components(path) {
         let Ok(name) = Name::new(component.to_vec()) else { return Ok(None) };
-        match optional(view.lookup(directory, &name))? {
+        let found = match view.lookup(directory, &name) {
+            Err(Failure::Rejected(types::OperationError::NotCovered { .. })) => None,
+            found => optional(found)?,
+        };
+        match found {
             Some(entry) if entry.kind == FileKind::Directory => directory = entry.lin,
             _ => return Ok(None),
         }

@@ -37,7 +37,7 @@ impl SnapshotRestorer {
     ///
     /// # Errors
     /// `Conflict` if the cluster is not the primary; `NotFound` if the snapshot does not exist; `InvalidRequest` if a path is
-    /// too long.
+    /// too long, or the snapshot does not cover the source.
     pub async fn start_restore(&self, principal: Principal, request: v1::StartFromSnapshotRequest) -> Result<v1::Job> {
         self.check_primary().await?;
         let restore = self.snapshot_restore(request).await?;
@@ -52,9 +52,9 @@ impl SnapshotRestorer {
     pub async fn start_rollback(&self, principal: Principal, request: v1::StartRollbackRequest) -> Result<v1::Job> {
         let v1::StartRollbackRequest { snapshot, path, dry_run, restore_permissions, .. } = request.clone();
         self.check_primary().await?;
-        let changed_by = self.state.read(move |view| select_changes(&view, &request)).await?;
         let in_place = v1::StartFromSnapshotRequest { snapshot, destination: path.clone(), path };
         let restore = self.snapshot_restore(in_place).await?;
+        let changed_by = self.state.read(move |view| select_changes(&view, &request)).await?;
         let undo_snapshot = undo_snapshot_name("rollback", &self.seed);
         let rollback =
             Rollback { restore, undo_snapshot, dry_run, changed_by, restores_permissions: restore_permissions };
@@ -78,8 +78,9 @@ impl SnapshotRestorer {
         if path.len().max(destination.len()) > PATH_LENGTH_MAX {
             return Err(invalid_setting(format!("a path has at most {PATH_LENGTH_MAX} bytes")));
         }
-        let Snapshot { id: snapshot, name: snapshot_name, .. } =
-            self.state.read(move |view| view.snapshot(SnapshotId(snapshot))).await?;
+        let found = self.state.read(move |view| view.snapshot(SnapshotId(snapshot))).await?;
+        wire::require_covered(&found, &path)?;
+        let Snapshot { id: snapshot, name: snapshot_name, .. } = found;
         let session_label = format!("snapshot restore {:016x}", self.seed.u64());
         let destination = destination.into();
         Ok(SnapshotRestore { snapshot, snapshot_name, path: path.into(), destination, session_label })

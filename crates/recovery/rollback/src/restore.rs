@@ -144,7 +144,7 @@ impl SnapshotRestore {
 
         progress.begin("scanning");
         let root = session.client().find_in_snapshot(&source, snapshot).await.map_err(job_error)?;
-        let view = state.read(move |head| head.at(snapshot)).await.map_err(Failure::from)?;
+        let view = state.read(move |head| head.at_covered(snapshot)).await.map_err(Failure::from)?;
         let survey = Box::pin(Survey::of(state, snapshot, root, source)).await.map_err(Failure::from)?;
         progress.begin_transfer("cloning", survey.bytes);
         while Box::pin(restore.step()).await.map_err(job_error)? {

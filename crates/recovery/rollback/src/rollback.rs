@@ -139,7 +139,7 @@ impl Rollback {
         let survey = Box::pin(Survey::of(state, snapshot, source, path.clone()));
         let Survey { failed, failures, .. } = survey.await.map_err(Failure::from)?;
         let live = state.read(Ok::<_, ClusterError>).await.map_err(Failure::from)?;
-        let saved = live.at(snapshot).map_err(ClusterError::from).map_err(Failure::from)?;
+        let saved = live.at_covered(snapshot).map_err(ClusterError::from).map_err(Failure::from)?;
         let versions = Versions { saved: saved.clone(), live, path, source, may_widen: self.restores_permissions };
         let mut plan = Box::pin(versions.compare_all(Matching::FollowRenames)).await?;
         let permission_notes = plan.notes.lines().into_iter().map(Into::into).collect();
@@ -180,7 +180,7 @@ impl Rollback {
         state.flush_holders(self.holders()).await.map_err(Failure::from)?;
         let exempt = Operation::Quota(QuotaOperation::Exempt { session: session.id() });
         state.propose(exempt).await.map_err(Failure::from)?;
-        let take = Operation::Change(Change::CreateSnapshot { name: self.undo_snapshot.clone() });
+        let take = Operation::Change(Change::cluster_snapshot(self.undo_snapshot.clone()));
         match state.propose(take).await.map_err(Failure::from) {
             Err(failure) if failure.kind != ErrorKind::AlreadyExists => Err(failure.into()),
             _ => Ok(()),

@@ -39,7 +39,7 @@ impl Safeguards {
         let is_elsewhere = path_components(&job.path).ne(path_components(&job.destination));
         let (own, snapshot, path) = (state.clone(), job.snapshot, job.path.clone());
         let read = move |live: View| -> Result<Self, ClusterError> {
-            let saved = live.at(snapshot)?;
+            let saved = live.at_covered(snapshot)?;
             let tree = RestoredTree { path, provenance: Provenance::Snapshot(saved.clone()) };
             let awaited = if is_elsewhere { BTreeMap::new() } else { tree.awaited_lists(&live)? };
             let present = Present { is_elsewhere, ..present(&saved, live, may_widen)? };

@@ -44,7 +44,8 @@ pub fn missing_export_alerts(view: &View) -> Result<Vec<v1::Alert>> {
 fn restoration(view: &View, export: &Export) -> Result<Option<Remedy>> {
     let restore = |snapshot: &Snapshot| {
         // The search skips snapshots that are being deleted, and those from before the directory's creation.
-        let path = view.at(snapshot.id).ok()?.directory_path(export.root).ok()??;
+        let saved = view.at_covered(snapshot.id).ok().filter(|saved| matches!(saved.covers(export.root), Ok(true)))?;
+        let path = saved.directory_path(export.root).ok()??;
         Some(Remedy::restore_directory(&snapshot.name, String::from_utf8_lossy(&path)))
     };
     // The snapshots of a journal last only seconds.

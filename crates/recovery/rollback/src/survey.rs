@@ -32,7 +32,7 @@ impl Survey {
     /// that the job can be cancelled in between.
     pub async fn of(state: &ReplicatedState, snapshot: SnapshotId, root: Lin, path: FilePath) -> Result<Self> {
         let start = move |head: View| -> Result<Box<Walk>> {
-            let (saved, unreadable) = (head.at(snapshot)?, Unreadable::recorded(&head)?);
+            let (saved, unreadable) = (head.at_covered(snapshot)?, Unreadable::recorded(&head)?);
             let kind = saved.attributes(root)?.kind;
             let mut walk = Box::new(Walk { saved, unreadable, pending: Vec::new(), found: Self::default() });
             walk.visit(root, kind, path)?;

@@ -84,7 +84,7 @@ impl Feed {
 
     /// Takes a snapshot.
     pub fn snapshot(&mut self, name: &str) -> Result<Snapshot> {
-        match self.change(vec![Change::CreateSnapshot { name: name.to_owned() }])?.pop() {
+        match self.change(vec![Change::cluster_snapshot(name)])?.pop() {
             Some(Outcome::Snapshot(snapshot)) => Ok(snapshot),
             other => bail!("expected a snapshot, got {other:?}"),
         }

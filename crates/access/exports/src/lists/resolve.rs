@@ -36,7 +36,7 @@ pub fn resolve(view: &View, admission: &Admission, request: &ResolveAccessReques
     }
     if let Some(lin) = request.lin.map(Lin) {
         response.inode_limit = match request.snapshot {
-            Some(snapshot) => view.at(SnapshotId(snapshot))?.access_limit(&subject, lin)?.bits(),
+            Some(snapshot) => view.at_covered(SnapshotId(snapshot))?.access_limit(&subject, lin)?.bits(),
             None if response.has_nested_lists => {
                 served.access_limit(&Subject { skips_ancestors: true, ..subject }, lin)?.bits()
             }

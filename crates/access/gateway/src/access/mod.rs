@@ -69,7 +69,7 @@ impl Access {
     fn audit_read(&self, node: Node) -> Result<()> {
         let Some(actor) = &self.caller.actor else { return Ok(()) };
         let find = |head: namespace::View| {
-            let saved = if let View::Snapshot(id) = node.view { head.at(id).ok() } else { None };
+            let saved = if let View::Snapshot(id) = node.view { head.at_covered(id).ok() } else { None };
             saved.unwrap_or(head).audited_read(actor, node.lin, self.caller.audits_reads)
         };
         if let Some(access) = self.state.peek(find).map_err(crate::errno)? {

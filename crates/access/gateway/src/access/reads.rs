@@ -109,7 +109,7 @@ impl Access {
     pub(super) async fn read_state<T: Send + 'static>(&self, node: Node, rows: Rows, read: impl Query<T>) -> Result<T> {
         let reader = Accessor { session: None, root: self.subject().map(|subject| subject.root) };
         let read = move |view: namespace::View| match node.view {
-            View::Snapshot(id) => view.at(id).ok().map(read).transpose().map_err(ClusterError::from),
+            View::Snapshot(id) => view.at_covered(id).ok().map(read).transpose().map_err(ClusterError::from),
             View::Head | View::SnapshotList => {
                 view.check_leases(reader, [node.lin])?;
                 Ok(Some(read(view.served()?)?))

@@ -71,6 +71,18 @@ pub struct SnapshotSchedule {
     /// How long each new snapshot is locked.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub lock_for: Option<Duration>,
+    /// The absolute path of the directory that its snapshots cover, which each run resolves again; `None` is the whole cluster.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub path: Option<String>,
+}
+
+impl SnapshotSchedule {
+    /// Returns whether its snapshots cover a normalized, absolute path.
+    pub fn covers(&self, path: &[u8]) -> bool {
+        let mut components = crate::path_components(path);
+        let own = self.path.as_deref().unwrap_or_default();
+        crate::path_components(own.as_bytes()).all(|name| components.next() == Some(name))
+    }
 }
 
 /// Retention rules with the meaning of restic's `forget --keep-*`: what any rule selects is kept.

@@ -58,8 +58,11 @@ impl OperationError {
             Self::AccessDenied { .. } => (Denied, Some(Errno::EACCES)),
             Self::ReadOnlyExport => (Denied, Some(Errno::EROFS)),
             Self::InUse { by: UseKind::NotPrimary, .. } => (Conflict, Some(Errno::EROFS)),
-            Self::NoEntry { .. } | Self::Unlinked { .. } | Self::NoRecord { .. } => (NotFound, Some(Errno::ENOENT)),
-            Self::Name(NameError::Empty) => (InvalidRequest, Some(Errno::ENOENT)),
+            Self::NoEntry { .. } | Self::Unlinked { .. } | Self::NoRecord { .. } | Self::NoDirectory { .. } => {
+                (NotFound, Some(Errno::ENOENT))
+            }
+            // Callers take `NotFound` to mean that the file did not exist, and a rollback would then delete it.
+            Self::NotCovered { .. } | Self::Name(NameError::Empty) => (InvalidRequest, Some(Errno::ENOENT)),
             Self::NoInode { .. } => (NotFound, Some(Errno::ESTALE)),
             Self::EntryExists { .. } | Self::XattrExists { .. } => (AlreadyExists, Some(Errno::EEXIST)),
             Self::RecordExists { .. } => (AlreadyExists, Some(Errno::EEXIST)),

@@ -369,6 +369,16 @@ pub enum OperationError {
     /// A client's link or rename would take an inode into or out of a directory with an access list (`EXDEV`).
     #[error("cannot move or link inode {lin} between directories with different access lists: copy it instead")]
     CrossesAccessList { lin: Lin },
+    /// A directory snapshot was asked for something outside its directory (`ENOENT`).
+    #[error("snapshot {snapshot:?} covers only one directory, and not this: use a snapshot that covers the path")]
+    NotCovered { snapshot: String },
+    /// The path of a directory snapshot names no directory (`ENOENT`).
+    #[error("{path} {}: give the path of an existing directory", if *exists { "is not a directory" } else { "does not exist" })]
+    NoDirectory {
+        path: String,
+        /// Whether it names another kind of file, such as a symbolic link.
+        exists: bool,
+    },
 }
 
 impl OperationError {

@@ -61,7 +61,12 @@ pub enum Change {
         mtime: Option<Timestamp>,
     },
     /// Creates a snapshot. Returns [`crate::Outcome::Snapshot`].
-    CreateSnapshot { name: String },
+    CreateSnapshot {
+        name: String,
+        /// The directory that it covers; the root for the whole cluster. Symbolic links are not followed.
+        #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+        directory: crate::RelativePath,
+    },
     /// Marks a snapshot for deletion, even if it is the base of a policy. Rejected while a job or session pins it. Returns
     /// [`crate::Outcome::Done`].
     DeleteSnapshot { snapshot: SnapshotId },
@@ -181,6 +186,11 @@ pub enum Change {
 }
 
 impl Change {
+    /// Returns the change that takes a snapshot of the whole cluster.
+    pub fn cluster_snapshot(name: impl Into<String>) -> Self {
+        Self::CreateSnapshot { name: name.into(), directory: crate::RelativePath::root() }
+    }
+
     /// Returns whether the change alters the names, data or attributes of files.
     pub const fn modifies_files(&self) -> bool {
         match self {

@@ -1,4 +1,4 @@
-use types::{Node, PlacementGroup, Pool, PoolId, Replica, Snapshot};
+use types::{Node, PlacementGroup, Pool, PoolId, RelativePath, Replica, Snapshot, SnapshotRoot};
 
 use crate::invalid::small;
 use crate::{InvalidMessage, v1};
@@ -7,7 +7,12 @@ message!(Node: id, name, address, volumes, incarnation, key_fingerprint);
 // Clients are not told about coded groups.
 message!(Replica: node, volume, state; unsent: shard);
 message!(PlacementGroup: id, pool, version, replicas; unsent: scheme);
-message!(Snapshot: id, name, revision, created, state, pins, locked_until);
+message!(Snapshot: id, name, revision, created, state, pins, locked_until, root);
+message!(SnapshotRoot: lin, path; unsent: ancestors);
+field!(Box<SnapshotRoot> as v1::SnapshotRoot, |root| (*root).into(), |_, root| root.try_into().map(Box::new));
+field!(RelativePath as bytes::Bytes, |path| path.absolute().into(), |field, path| {
+    types::path_components(&path).map(|name| crate::invalid::name(field, path.slice_ref(name))).collect()
+});
 
 impl From<Pool> for v1::Pool {
     fn from(pool: Pool) -> Self {

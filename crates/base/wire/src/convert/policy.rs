@@ -20,7 +20,7 @@ message!(
     unsent: base_definition, base_lins, base_unreadable, needs_full, released
 );
 message!(Policy: id, spec, modified as etag, targets);
-message!(SnapshotSchedule: name, schedule, retention, modified as etag, lock_for);
+message!(SnapshotSchedule: name, schedule, retention, modified as etag, lock_for, path);
 
 field!(u8 as u32, u32::from, |_, number| Ok(saturate(number)));
 field!(Revision as String, |revision| revision.to_string(), |_, etag| etag_revision(&etag, Revision::default()));

@@ -224,6 +224,11 @@ fn cluster_records_round_trip() {
         state: SnapshotState::Deleting,
         pins: 2,
         locked_until: Some(time(2)),
+        root: Some(Box::new(types::SnapshotRoot {
+            lin: Lin(7),
+            path: types::RelativePath::parse(b"/a/\xff").unwrap(),
+            ancestors: Vec::new(),
+        })),
     };
     assert_eq!(Snapshot::try_from(v1::Snapshot::from(snapshot.clone())).unwrap(), snapshot);
 }

@@ -92,15 +92,33 @@ impl Client {
     /// # Errors
     /// `AlreadyExists` if the name is in use.
     pub async fn create_snapshot(&self, name: &str) -> Result<Snapshot> {
+        self.create_directory_snapshot(name, b"").await
+    }
+
+    /// Creates a snapshot of the directory at an absolute path.
+    ///
+    /// # Errors
+    /// `NotFound` unless the path names a directory.
+    pub async fn create_directory_snapshot(&self, name: &str, path: &[u8]) -> Result<Snapshot> {
         let action = "create the snapshot";
-        let request = v1::CreateSnapshotRequest { name: name.to_owned(), ..Default::default() };
+        let request =
+            v1::CreateSnapshotRequest { name: name.to_owned(), path: path.to_vec().into(), ..Default::default() };
         checked(action, call!(self, action, snapshots.create(request)).await?.try_into())
     }
 
     /// Lists all snapshots.
     pub async fn snapshots(&self) -> Result<Vec<Snapshot>> {
+        self.snapshots_covering(b"").await
+    }
+
+    /// Lists the snapshots that cover an absolute path, or the directory that has it now. The empty path selects all.
+    pub async fn snapshots_covering(&self, path: &[u8]) -> Result<Vec<Snapshot>> {
         let action = "list the snapshots";
-        checked(action, each(all_pages!(self, action, snapshots.list(ListSnapshotsRequest).snapshots).snapshots))
+        let filter = v1::ListSnapshotsRequest { path: path.to_vec().into(), ..Default::default() };
+        checked(
+            action,
+            each(all_pages!(self, action, snapshots.list(ListSnapshotsRequest { ..filter }).snapshots).snapshots),
+        )
     }
 
     /// Returns a snapshot by name.

@@ -1,6 +1,6 @@
 //! Working inside an export.
 
-use types::{Credentials, Lin, Snapshot, SnapshotId};
+use types::{Credentials, Lin, Snapshot};
 use wire::{Requester, each, v1};
 
 use crate::error::checked;
@@ -52,6 +52,14 @@ impl Attachment {
     }
 }
 
+/// A list of snapshots, oldest first.
+pub struct TaggedSnapshots {
+    /// Empty if the caller has said that it has the list.
+    pub snapshots: Vec<Snapshot>,
+    /// Equal for equal lists.
+    pub tag: u64,
+}
+
 impl Client {
     /// Confines this client and its clones to an export. Paths then start at its root, and requests outside any
     /// [`Requester::scope`] are made for `requester`. Only the first call has an effect.
@@ -93,21 +101,16 @@ impl Client {
 
     /// Lists the snapshots that clients of an export may read.
     pub async fn visible_snapshots(&self) -> Result<Vec<Snapshot>> {
-        Ok(self.visible_snapshots_unless(0, None).await?.unwrap_or_default())
+        Ok(self.snapshots_of_directory(Lin(0), Vec::new()).await?.snapshots)
     }
 
-    /// Like [`Self::visible_snapshots`], but returns `None` if they are still the `count` of an earlier answer, whose last
-    /// was `newest`. The cost of that answer does not depend on their number.
-    pub async fn visible_snapshots_unless(
-        &self,
-        count: usize,
-        newest: Option<SnapshotId>,
-    ) -> Result<Option<Vec<Snapshot>>> {
+    /// Like [`Self::visible_snapshots`], but only those that cover a directory. The list is left empty if its tag is known.
+    pub async fn snapshots_of_directory(&self, directory: Lin, known_tags: Vec<u64>) -> Result<TaggedSnapshots> {
         let action = "list the snapshots";
-        let request =
-            v1::VisibleSnapshotsRequest { known_count: count as u64, known_newest: newest.map_or(0, |id| id.0) };
-        let response = call!(self, action, exports.visible_snapshots(request)).await?;
-        if response.is_known { Ok(None) } else { checked(action, each(response.snapshots)).map(Some) }
+        let request = v1::VisibleSnapshotsRequest { directory: directory.0, known_tags };
+        let v1::VisibleSnapshotsResponse { snapshots, tag } =
+            call!(self, action, exports.visible_snapshots(request)).await?;
+        Ok(TaggedSnapshots { snapshots: checked(action, each(snapshots))?, tag })
     }
 
     async fn describe_export(&self, name: &str) -> Result<Attachment> {

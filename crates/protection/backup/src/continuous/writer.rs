@@ -307,7 +307,7 @@ impl Writer {
 
     async fn take_snapshot(&self) -> Result<Snapshot, JournalError> {
         let name = format!("{}{:016x}", snapshot_prefix(self.target), self.context.seed.u64());
-        match self.context.state.propose(Operation::Change(Change::CreateSnapshot { name })).await? {
+        match self.context.state.propose(Operation::Change(Change::cluster_snapshot(name))).await? {
             Outcome::Snapshot(snapshot) => Ok(snapshot),
             _ => Err(JournalError::Superseded),
         }

@@ -3,7 +3,6 @@
 //! It only adds copies of blocks, and nothing relies on its mark. Each new object is uploaded and then recorded in Raft, so an
 //! interruption loses only the uploads in flight. A prune pauses while a backup runs, since they share the link.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -168,13 +167,10 @@ impl Repacker<'_> {
     /// Returns the new objects.
     pub async fn run(&self, policies: &[PolicyTarget]) -> Result<Vec<Replacement>> {
         let context = &self.maintainer.context;
-        // A prune can download a block that it does not find. For healing, any snapshot may have the last copy.
         let is_healing = self.purpose == Purpose::Healing;
-        let further = if is_healing { context.state.read(|view| view.snapshots()).await? } else { Vec::new() };
-        let further = further.iter().map(|snapshot| snapshot.id).collect();
         let bases = policies.iter().filter_map(|policy| policy.target.base_snapshot).collect();
         let shared = &Shared {
-            local: ClusterBlocks { context: context.clone(), keys: self.session.keys.clone(), bases, further },
+            local: ClusterBlocks { context: context.clone(), keys: self.session.keys.clone(), bases, is_healing },
             sequence: AtomicU64::new(self.writer.sequence),
             bytes_uploaded: AtomicU64::new(self.prune.replacements().iter().map(|new| new.object.size).sum()),
         };
@@ -257,8 +253,9 @@ struct ClusterBlocks {
     context: BackupContext,
     keys: WriterKeys,
     bases: Vec<SnapshotId>,
-    /// Each of these costs a search for every block that has not been found before it.
-    further: Arc<[SnapshotId]>,
+    /// A prune can download a block that it does not find. For healing, any snapshot may have the last copy, so all that cover
+    /// the file are searched.
+    is_healing: bool,
 }
 
 impl LocalBlocks for ClusterBlocks {
@@ -266,10 +263,11 @@ impl LocalBlocks for ClusterBlocks {
         let state = self.context.state.clone();
         let keys = self.keys.clone();
         let bases = self.bases.clone();
-        let further = Arc::clone(&self.further);
+        let is_healing = self.is_healing;
         let find = move || {
             let live = state.view().ok()?;
-            let open = |snapshot: &SnapshotId| live.at(*snapshot).ok();
+            let further = if is_healing { live.snapshots_covering(lin).ok()? } else { Vec::new() };
+            let open = |snapshot: &SnapshotId| live.at_covered(*snapshot).ok();
             let views = bases.iter().filter_map(open).chain([live.clone()]).chain(further.iter().filter_map(open));
             let mut pieces = views.filter_map(|view| piece_at(&view, lin, offset));
             pieces.find(|piece| piece_fingerprint(piece, &keys).1 == digest)

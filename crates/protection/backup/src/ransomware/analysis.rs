@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use control::CancelOnDrop;
-use namespace::{Failure, View};
+use namespace::{ChangeCursor, Failure, View};
 use parking_lot::Mutex;
 use types::{Lin, Snapshot, SnapshotId};
 
 use super::Result;
-use super::changes::{self, Comparison, Replacement};
+use super::changes::{self, Comparison, Diff, Replacement};
 use super::sample::{Fingerprint, Sample, first_extents, has_data_only_in, read_profile};
 use super::signature::Profile;
 use crate::{BackupContext, BlockSource};
@@ -34,12 +34,22 @@ pub struct Analyst {
     reads_left: usize,
     /// Set when a block was not read, so that another comparison may find more.
     pub has_skipped: bool,
+    /// Limits comparisons to these positions of the change index.
+    pub positions: Option<Arc<[ChangeCursor]>>,
 }
 
 impl Analyst {
     pub fn new(context: &BackupContext, view: &View, cache: ProfileCache, reads_max: usize) -> Self {
         let blocks = Arc::clone(&context.blocks);
-        Self { blocks, view: view.clone(), cache, reads_max, reads_left: reads_max, has_skipped: false }
+        Self {
+            blocks,
+            view: view.clone(),
+            cache,
+            reads_max,
+            reads_left: reads_max,
+            has_skipped: false,
+            positions: None,
+        }
     }
 
     /// Returns the files whose data in `base` has been encrypted in `to`.
@@ -54,9 +64,11 @@ impl Analyst {
         let view = self.view.clone();
         let cancel = CancelOnDrop::default();
         let stop = cancel.0.clone();
+        let positions = self.positions.clone();
         let compare = move || {
-            let newer = to.map_or_else(|| Ok(view.clone()), |to| view.at(to))?;
-            Ok::<_, Failure>((view.at(base)?, newer, changes::replacements(&view, base, to, &stop)?))
+            let diff = Diff { view: &view, base, to, positions: positions.as_deref(), stop: &stop };
+            let newer = to.map_or_else(|| Ok(view.clone()), |to| view.at_covered(to))?;
+            Ok::<_, Failure>((view.at_covered(base)?, newer, changes::replacements(&diff)?))
         };
         let (older, newer, Comparison { replaced, mut unexamined }) = runtime::blocking(compare).await?;
         if replaced.len() < wanted {

@@ -134,7 +134,7 @@ pub fn roles(view: &View, replaced: &[Replacement], last: Revision) -> Result<BT
     let gaps = view.file_audit_gaps(Revision::default())?;
     let mut search = Search::default();
     for &Replacement { original, file, base, .. } in replaced {
-        let older = view.at(base)?;
+        let older = view.at_covered(base)?;
         let Some(writers) = unrecorded_writers(&older, original, &gaps)? else { continue };
         let roles = Roles { intact: older.revision(), is_in_place: original == file, writers, ..Roles::default() };
         search.roles.insert(file, roles);

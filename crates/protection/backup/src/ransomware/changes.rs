@@ -5,7 +5,7 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
 use bytes::Bytes;
 use control::optional;
-use namespace::{ChangeFlags, View};
+use namespace::{ChangeCursor, ChangeFlags, View};
 use runtime::Shutdown;
 use types::{FileKind, Lin, Name, SnapshotId};
 
@@ -103,12 +103,25 @@ impl<T> FairSample<T> {
     }
 }
 
-/// Returns the replacements between `base` and `to`, or else the head, that may be encryptions, in the order in which to
-/// examine them. The result is incomplete if `stop` is cancelled.
-pub fn replacements(view: &View, base: SnapshotId, to: Option<SnapshotId>, stop: &Shutdown) -> Result<Comparison> {
-    let older = view.at(base)?;
-    let newer = to.map_or_else(|| Ok(view.clone()), |to| view.at(to))?;
-    let diff = Diff { view, base, to, stop };
+/// Returns, by the root of directory snapshots, the positions of the change index since a snapshot that may concern it. The result
+/// is incomplete if `stop` is cancelled.
+pub fn by_root(view: &View, since: SnapshotId, stop: &Shutdown) -> Result<BTreeMap<Lin, Vec<ChangeCursor>>> {
+    let mut by_root = BTreeMap::new();
+    let mut after = Some(ChangeCursor::end_of(since));
+    while after.is_some() && !stop.is_cancelled() {
+        let page = view.change_index(after, ChangeCursor::end_of(SnapshotId(view.revision().0)), PAGE_ROWS)?;
+        view.sort_by_root(&page, &mut by_root)?;
+        after = page.last().copied();
+    }
+    Ok(by_root)
+}
+
+/// Returns the replacements in a diff that may be encryptions, in the order in which to examine them. The result is incomplete if
+/// the diff is stopped.
+pub fn replacements(diff: &Diff<'_>) -> Result<Comparison> {
+    let &Diff { view, base, to, .. } = diff;
+    let older = view.at_covered(base)?;
+    let newer = to.map_or_else(|| Ok(view.clone()), |to| view.at_covered(to))?;
     let mut found = FairSample::new();
     let mut compare = |original: Lin, file: Lin| -> Result<()> {
         if let Some(replacement) = replacement(base, &older, original, &newer, file)? {
@@ -151,15 +164,27 @@ pub fn replacements(view: &View, base: SnapshotId, to: Option<SnapshotId>, stop:
 }
 
 /// The inodes that differ between `base` and `to`, or else the head.
-struct Diff<'a> {
-    view: &'a View,
-    base: SnapshotId,
-    to: Option<SnapshotId>,
-    stop: &'a Shutdown,
+pub struct Diff<'a> {
+    pub view: &'a View,
+    pub base: SnapshotId,
+    pub to: Option<SnapshotId>,
+    /// The only positions of the change index to consider, if they are known.
+    pub positions: Option<&'a [ChangeCursor]>,
+    pub stop: &'a Shutdown,
 }
 
 impl Diff<'_> {
     fn for_each(&self, mut visit: impl FnMut(Lin, ChangeFlags) -> Result<()>) -> Result<()> {
+        if let Some(positions) = self.positions {
+            let newer = self.to.map_or_else(|| Ok(self.view.clone()), |to| self.view.at_covered(to))?;
+            for page in positions.chunks(PAGE_ROWS).take_while(|_| !self.stop.is_cancelled()) {
+                newer
+                    .changes_at(self.base, page)?
+                    .into_iter()
+                    .try_for_each(|change| visit(change.lin, change.flags))?;
+            }
+            return Ok(());
+        }
         let mut cursor = None;
         loop {
             let page = match self.to {
@@ -186,6 +211,9 @@ fn is_in_recycle_bin(view: &View, lin: Lin) -> Result<bool> {
 fn successors(newer: &View, removed: &BTreeMap<Lin, Vec<Entry>>) -> Result<Vec<Lin>> {
     let mut found = Vec::new();
     for (directory, entries) in removed {
+        if !newer.covers(*directory)? {
+            continue;
+        }
         for name in entries.iter().filter_map(|entry| Name::new(entry.name.clone()).ok()) {
             found.extend(optional(newer.lookup(*directory, &name))?.map(|entry| entry.lin));
         }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use control::{By, StateError, optional};
-use namespace::{Failure, View};
+use namespace::View;
 use types::problem::Remedy;
 use types::{Action, Change, ErrorKind, Lin, Name, Operation, Outcome, Principal, SnapshotId, path_components, text};
 use wire::{AlertCode, ErrorCode, invalid_setting};
@@ -52,7 +52,10 @@ impl Incidents {
             return Err(invalid_setting("an accepted path must start with `/`, the cluster's root").into());
         }
         let scene = self.context.state.read(Scene::of).await?;
-        let Some(Incident { clean, .. }) = scene.findings.incident else { return Ok(()) };
+        // The last clean snapshot of one directory may be years old, and must not make all later backups suspect.
+        let Some(clean) = scene.findings.incident.as_ref().and_then(|open| open.clean_points().pop_last()) else {
+            return Ok(());
+        };
         Box::pin(self.check(None, accepted_paths)).await?;
         let accepted = Box::pin(self.take_snapshot(&scene.view, accepted_paths)).await?;
         let names = accepted_paths.iter().map(|path| format!(" accept={}", printable(&String::from_utf8_lossy(path))));
@@ -70,7 +73,7 @@ impl Incidents {
     async fn take_snapshot(&self, view: &View, accepted_paths: &[Bytes]) -> Result<SnapshotId, StateError> {
         let state = &self.context.state;
         let name = format!("{}{}", Dismissal::PREFIX, view.revision());
-        let snapshot = match state.propose(Operation::Change(Change::CreateSnapshot { name })).await {
+        let snapshot = match state.propose(Operation::Change(Change::cluster_snapshot(name))).await {
             Ok(Outcome::Snapshot(snapshot)) => snapshot.id,
             // For example, there are too many snapshots. Detection resumes with the next one.
             Ok(_) | Err(StateError::Rejected(_)) => return Ok(SnapshotId(view.revision().0 + 1)),
@@ -88,30 +91,38 @@ impl Incidents {
         if is_accepted(b"/", accepted_paths) {
             return Ok(());
         }
-        let read = move |head: View| {
-            let files = at.map_or_else(|| Ok(head.clone()), |at| head.at(at))?;
-            let scene = Scene::of(head)?;
-            let bases = bases(&scene, at)?;
-            Ok::<_, Failure>((lost_paths(&scene, &bases, &files)?, files, bases, scene))
-        };
-        let (lost, files, bases, scene) = self.context.state.read(read).await?;
-        let mut analyst = Analyst::new(&self.context, &scene.view, self.profiles.clone(), READS_MAX);
-        let mut remaining = Remaining { lost, ..known_victims(&mut analyst, &files, scene.findings).await? };
-        for base in bases {
-            let comparison = analyst.compare(base, at, 1).await?;
-            remaining.encrypted.extend(comparison.replaced.iter().map(|replacement| replacement.file));
-            remaining.unexamined.extend(comparison.unexamined);
+        let cluster = self.context.state.read(Scene::of).await?;
+        let files = at.map_or_else(|| Ok(cluster.view.clone()), |at| cluster.view.at(at))?;
+        let mut analyst = Analyst::new(&self.context, &cluster.view, self.profiles.clone(), READS_MAX);
+        let mut remaining = known_victims(&mut analyst, &files, cluster.findings.clone()).await?;
+        let incident = cluster.findings.incident.clone().unwrap_or_default();
+        let head = cluster.view.clone();
+        // Those that may have the former paths of the incident's files.
+        let mut reached = BTreeSet::new();
+        for scene in cluster.of_directories().await?.into_iter().chain([cluster]) {
+            analyst.positions.clone_from(&scene.positions);
+            let bases = runtime::blocking(move || bases(&scene, at)).await?;
+            reached.extend(bases.iter().copied().filter(|_| analyst.positions.is_none()));
+            for base in bases {
+                let comparison = analyst.compare(base, at, 1).await?;
+                remaining.encrypted.extend(comparison.replaced.iter().map(|replacement| replacement.file));
+                remaining.unexamined.extend(comparison.unexamined);
+            }
         }
         let accepted_paths = accepted_paths.to_vec();
-        runtime::blocking(move || remaining.check(&files, &accepted_paths)).await
+        runtime::blocking(move || {
+            Remaining { lost: lost_paths(&head, &incident, &reached, &files)?, ..remaining }
+                .check(&files, &accepted_paths)
+        })
+        .await
     }
 }
 
 /// Returns the snapshots before `end` to compare with: the incident's, and a choice of those that are later or recent.
 fn bases(scene: &Scene, end: Option<SnapshotId>) -> Result<BTreeSet<SnapshotId>> {
-    let mut snapshots = comparable_snapshots(&scene.view)?;
-    let name = scene.findings.incident.as_ref().map(|incident| incident.snapshot.clone());
-    let locked = snapshots.iter().find(|snapshot| Some(printable(&snapshot.name)) == name).map(|snapshot| snapshot.id);
+    let mut snapshots = comparable_snapshots(&scene.view)?.remove(&scene.root).unwrap_or_default();
+    let locked = scene.findings.incident.as_ref().and_then(|incident| Some(incident.roots.get(&scene.root)?.id));
+    let locked = locked.filter(|locked| snapshots.iter().any(|snapshot| snapshot.id == *locked));
     let first = scene.snapshots.iter().map(|snapshot| snapshot.id).chain(locked).min();
     snapshots
         .retain(|snapshot| first.is_some_and(|first| snapshot.id >= first) && end.is_none_or(|end| snapshot.id < end));
@@ -120,14 +131,18 @@ fn bases(scene: &Scene, end: Option<SnapshotId>) -> Result<BTreeSet<SnapshotId>>
 
 /// Returns the former paths of the victims whose ciphertext has been removed or emptied in `files`, with nothing in their place.
 /// The attacker may have copied it elsewhere.
-fn lost_paths(scene: &Scene, bases: &BTreeSet<SnapshotId>, files: &View) -> Result<BTreeSet<Vec<u8>>> {
+fn lost_paths(
+    head: &View,
+    incident: &Incident,
+    bases: &BTreeSet<SnapshotId>,
+    files: &View,
+) -> Result<BTreeSet<Vec<u8>>> {
     let mut lost = BTreeSet::new();
-    let Some(incident) = &scene.findings.incident else { return Ok(lost) };
     for file in &incident.files {
         let original = BTreeSet::from([*incident.originals.get(file).unwrap_or(file)]);
         let mut paths = Vec::new();
         for base in bases {
-            paths.extend(unaccepted_paths(&scene.view.at(*base)?, &original, &[])?);
+            paths.extend(unaccepted_paths(&head.at_covered(*base)?, &original, &[])?);
         }
         let mut has_data = Sample::of(files, *file)?.is_some();
         for path in &paths {

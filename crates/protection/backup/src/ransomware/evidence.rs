@@ -48,6 +48,22 @@ pub struct Evidence {
     /// The writers that the file audit knows, with the most files first.
     #[serde(default)]
     pub suspects: Vec<Suspect>,
+    /// The snapshot that has the files intact, and covers `path`.
+    #[serde(default)]
+    pub source: Option<Locked>,
+}
+
+/// The snapshot that an incident has locked for one root.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Locked {
+    pub id: SnapshotId,
+    pub name: String,
+    /// The directory that it covers.
+    pub path: String,
+    /// Whether it has no encrypted file. Otherwise it is the best that is left.
+    pub is_clean: bool,
+    /// The backups of this snapshot and of older ones have no encrypted file below that root.
+    pub clean: SnapshotId,
 }
 
 /// A writer of encrypted files.
@@ -89,7 +105,7 @@ impl Evidence {
         suspects.sort_by_key(|suspect| Reverse(suspect.files));
         suspects.truncate(NAMED_MAX);
         let (directories, writers) = (most_frequent(directories), most_frequent(writers));
-        Ok(Self { files: victims.len(), directories, writers, path, export, suspects })
+        Ok(Self { files: victims.len(), directories, writers, path, export, suspects, source: None })
     }
 
     /// Describes the files of each export by its name, and those in no export under `/`. Blocks.
@@ -112,9 +128,27 @@ impl Evidence {
         groups.into_iter().map(|(export, victims)| Ok((export, Self::of(view, &victims)?))).collect()
     }
 
+    /// Names the snapshot to roll back to, and narrows the path to what that covers.
+    pub fn restored_from(mut self, source: &Locked) -> Self {
+        if !contains(&source.path, &self.path) {
+            self.path.clone_from(&source.path);
+        }
+        Self { source: Some(source.clone()), ..self }
+    }
+
+    /// Returns whether it has more files than `other`, or as many with a newer snapshot, whose rollback loses less. The snapshot of a
+    /// directory displaces that of the cluster only if it can restore the same path.
+    pub fn is_better_than(&self, other: &Self) -> bool {
+        let rank = |evidence: &Self| (evidence.files, evidence.source.as_ref().map(|source| source.id));
+        let is_of_cluster = other.source.as_ref().is_some_and(|source| source.path == "/");
+        let is_narrower = self.source.as_ref().is_some_and(|source| !contains(&source.path, &other.path));
+        rank(self) > rank(other) && !(is_of_cluster && is_narrower)
+    }
+
     /// Returns the remedies that stop the main suspect and undo its changes since a snapshot. Without a suspect, they undo
     /// everyone's changes.
     pub fn remedies(&self, snapshot: &str) -> Vec<Remedy> {
+        let snapshot = self.source.as_ref().map_or(snapshot, |source| &source.name);
         let path = if self.path.is_empty() { "/" } else { &self.path };
         let of_suspect = |Suspect { actor, user, .. }: &Suspect| {
             if !user.is_empty() {
@@ -143,6 +177,12 @@ impl Evidence {
             " The host has only asserted this user."
         }
     }
+}
+
+/// Returns whether `path` is `directory` or lies below it.
+pub fn contains(directory: &str, path: &str) -> bool {
+    let mut names = types::path_components(path.as_bytes());
+    types::path_components(directory.as_bytes()).all(|name| names.next() == Some(name))
 }
 
 /// Counts the victims by the path of their directory.
@@ -261,8 +301,15 @@ mod tests {
         let advice = |user: &str| {
             let suspects = vec![Suspect { actor: Actor { principal: None, origin }, files: 20, user: user.to_owned() }];
             let (path, export) = ("/it's $(x)".to_owned(), Some("a b".to_owned()));
-            let evidence =
-                Evidence { files: 20, directories: String::new(), writers: String::new(), path, export, suspects };
+            let evidence = Evidence {
+                files: 20,
+                directories: String::new(),
+                writers: String::new(),
+                path,
+                export,
+                suspects,
+                source: None,
+            };
             let commands = evidence.remedies("monday").into_iter().filter_map(|remedy| remedy.command());
             format!("{} {}", evidence.caution(), Vec::from_iter(commands).join("; "))
         };

@@ -10,7 +10,7 @@ use types::{Blocklist, Export, Lin, PolicyId, Record, SiteId, SnapshotId, Timest
 use wire::{AlertCode, v1};
 
 use super::changes::Replacement;
-use super::evidence::{Evidence, Suspect, Victim};
+use super::evidence::{Evidence, Locked, Suspect, Victim, contains};
 use super::suspects::{Target, users};
 
 /// What the detector has found. There is one such record.
@@ -111,6 +111,9 @@ pub struct Incident {
     /// The exports that the attack has reached since. Each has an alert of its own, because an alert is sent only once.
     #[serde(default)]
     pub spread: BTreeMap<String, Evidence>,
+    /// The locked snapshot of each root that has victims. That of the cluster's snapshots is the file system's root.
+    #[serde(default)]
+    pub roots: BTreeMap<Lin, Locked>,
 }
 
 impl Incident {
@@ -118,16 +121,39 @@ impl Incident {
     const FILES_MAX: usize = 4096;
     const SPREAD_MAX: usize = 32;
 
-    /// Adds the result of a comparison.
+    /// The most snapshots that the alert names.
+    const NAMED_MAX: usize = 4;
+
+    /// Returns the snapshots up to which the last backups are held: the oldest clean one of any root, and that of the cluster.
+    /// The former alone could be years old, and would then leave the last clean backup unprotected.
+    pub fn clean_points(&self) -> BTreeSet<SnapshotId> {
+        self.roots.get(&Lin::ROOT).map(|locked| locked.clean).into_iter().chain([self.clean]).collect()
+    }
+
+    /// Adds the snapshots that `other` has locked for further roots. The sites are visited again if that selects other backups.
+    pub fn join(&mut self, other: &Self) {
+        let before = self.clean_points();
+        for (root, locked) in &other.roots {
+            self.clean = self.clean.min(self.roots.entry(*root).or_insert_with(|| locked.clone()).clean);
+        }
+        if self.clean_points() != before {
+            self.sites.clear();
+        }
+    }
+
+    /// Adds the result of a comparison with the snapshots of `root`.
     pub fn add(
         &mut self,
+        root: Lin,
         victims: &[Victim],
         replaced: &[Replacement],
         evidence: &Evidence,
         by_export: &BTreeMap<String, Evidence>,
     ) {
-        if evidence.files > self.evidence.files {
-            self.evidence = evidence.clone();
+        let Some(source) = self.roots.get(&root).cloned() else { return };
+        let evidence = evidence.clone().restored_from(&source);
+        if evidence.is_better_than(&self.evidence) {
+            self.evidence = evidence;
         }
         for victim in victims {
             if self.files.len() < Self::FILES_MAX {
@@ -141,8 +167,9 @@ impl Incident {
         }
         for (export, found) in by_export.iter().filter(|(export, _)| !self.exports.contains(*export)) {
             let has_room = self.spread.len() < Self::SPREAD_MAX;
-            if self.spread.get(export).map_or(has_room, |known| found.files > known.files) {
-                self.spread.insert(export.clone(), found.clone());
+            let found = found.clone().restored_from(&source);
+            if self.spread.get(export).map_or(has_room, |known| found.is_better_than(known)) {
+                self.spread.insert(export.clone(), found);
             }
         }
     }
@@ -167,6 +194,10 @@ impl Incident {
         } else {
             text!("Locked snapshot {}, which already has some of them.", snapshot)
         };
+        let others = self.roots.values().filter(|locked| locked.name != self.snapshot).take(Self::NAMED_MAX);
+        let others = others
+            .map(|locked| text!(" Also locked {} of {}.", Span::snapshot(&locked.name), Span::path(&locked.path)));
+        let snapshot = text!("{}{}", snapshot, Text::join(others, ""));
         let held = if self.held.is_empty() {
             text!("No backup is held yet.")
         } else {
@@ -187,7 +218,15 @@ impl Incident {
 
     fn alert(&self, subject: &str, summary: Text, evidence: &Evidence) -> v1::Alert {
         let code = AlertCode::RansomwareSuspected;
-        let remedies = evidence.remedies(&self.snapshot).into_iter().chain([Remedy::dismiss_alert(code.name())]);
+        // The evidence has the remedies for one snapshot, which may not cover the other directories.
+        let covered = evidence.source.as_ref().map_or("/", |source| &source.path);
+        let others = self
+            .roots
+            .values()
+            .filter(|other| subject.is_empty() && other.path != "/" && !contains(covered, &other.path));
+        let others = others.take(Self::NAMED_MAX).map(|other| Remedy::roll_back(&other.name, &other.path));
+        let remedies =
+            evidence.remedies(&self.snapshot).into_iter().chain(others).chain([Remedy::dismiss_alert(code.name())]);
         code.alert(subject, summary).with_remedies(remedies)
     }
 }
@@ -211,8 +250,9 @@ impl Findings {
 pub fn incident(view: &View) -> Result<Option<v1::Incident>, StoreError> {
     let Some(incident) = Findings::of(view)?.incident else { return Ok(None) };
     let Incident { detected, mut evidence, snapshot, is_snapshot_clean, spread, .. } = incident;
+    let source = evidence.source.take();
     for found in spread.into_values() {
-        evidence.path.clear();
+        evidence.path = source.as_ref().map(|source| source.path.clone()).unwrap_or_default();
         let is_new = |suspect: &Suspect| evidence.suspects.iter().all(|known| known.actor != suspect.actor);
         let new = Vec::from_iter(found.suspects.into_iter().filter(is_new));
         evidence.suspects.extend(new);
@@ -230,8 +270,8 @@ pub fn incident(view: &View) -> Result<Option<v1::Incident>, StoreError> {
         detected: Some(detected.into()),
         files: evidence.files as u64,
         path: if evidence.path.is_empty() { "/".into() } else { evidence.path.into() },
-        snapshot,
-        snapshot_clean: is_snapshot_clean,
+        snapshot_clean: source.as_ref().map_or(is_snapshot_clean, |source| source.is_clean),
+        snapshot: source.map_or(snapshot, |source| source.name),
         suspects: evidence.suspects.into_iter().map(message).collect(),
     }))
 }

@@ -5,6 +5,9 @@
 //! because that deletes the base. Either locks the last clean snapshot and then records an incident; after a crash in between,
 //! the next pass finds the same. Suspects are blocked after that, in the same update that notes it in the incident. The
 //! leader then holds the last clean backups, and records each site that is done.
+//!
+//! The snapshots of each directory are compared separately, and after those of the cluster. An incident locks a snapshot of every
+//! root that has victims.
 
 mod analysis;
 mod attribution;
@@ -17,16 +20,17 @@ pub(crate) mod signature;
 mod suspects;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
-use control::{By, StateError, Task, TaskRunner};
-use namespace::{Failure, StoreError, View};
+use control::{By, CancelOnDrop, StateError, Task, TaskRunner};
+use namespace::{ChangeCursor, Failure, StoreError, View};
 use repo::{BackupInfo, Manifest};
 use runtime::Clock;
 use tracing::warn;
 use types::{
-    Action, AuditEvent, ClusterId, Epoch, Job, Operation, OperationError, Revision, Site, SiteId, Snapshot, SnapshotId,
-    SnapshotState,
+    Action, AuditEvent, ClusterId, Epoch, Job, Lin, Operation, OperationError, Revision, Site, SiteId, Snapshot,
+    SnapshotId, SnapshotState,
 };
 
 pub use self::analysis::ProfileCache;
@@ -34,7 +38,7 @@ use self::analysis::{Analyst, READS_MAX, baselines};
 use self::attribution::Roles;
 use self::changes::Replacement;
 pub use self::dismissal::Incidents;
-use self::evidence::{Evidence, Victim, printable};
+use self::evidence::{Evidence, Locked, Victim, printable};
 use self::incident::{Dismissal, Incident, Onset};
 pub use self::incident::{Findings, incident};
 use self::sample::has_data_only_in;
@@ -91,9 +95,9 @@ impl Task for DetectionTask {
             return Ok(self.interval);
         }
         let mut analyst = Analyst::new(&self.context, &scene.view, self.profiles.clone(), READS_MAX);
-        for (base, replaced) in scene.compare(&mut analyst).await? {
-            let victims = scene.attribute(base, scene.view.revision(), &replaced).await?;
-            Box::pin(scene.report(&self.context, &mut analyst, base, &replaced, victims)).await?;
+        Box::pin(scene.examine(&self.context, &mut analyst)).await?;
+        for directory in scene.of_directories().await? {
+            Box::pin(directory.examine(&self.context, &mut analyst)).await?;
         }
         self.examined = inputs.filter(|_| !analyst.has_skipped);
         Ok(((clock.now() - started) * PAUSE_FACTOR).min(PAUSE_MAX).max(self.interval))
@@ -105,30 +109,71 @@ impl Task for DetectionTask {
     }
 }
 
-/// The state that one pass works on.
+/// The state that one pass works on, for the snapshots of the cluster or of one directory.
 struct Scene {
     view: View,
     findings: Findings,
+    /// What the snapshots cover.
+    root: Lin,
+    /// The positions of the change index that concern the root, unless all of it is to be read.
+    positions: Option<Arc<[ChangeCursor]>>,
     /// Those within the window, and the bases of policies, since the last dismissal; oldest first.
     snapshots: Vec<Snapshot>,
     /// The other snapshots since the last dismissal that may precede an [`Onset`]; oldest first.
     older: Vec<Snapshot>,
-    /// The snapshot of a dismissal, once it is neither compared nor locked.
+    /// The snapshot of a dismissal, once it is not locked, and either no longer compared or as old as a lock.
     spare: Option<SnapshotId>,
 }
 
-/// Returns the snapshots that the files can be compared with, oldest first.
-fn comparable_snapshots(view: &View) -> Result<Vec<Snapshot>, StoreError> {
-    let mut snapshots = view.snapshots()?;
-    snapshots.retain(|snapshot| {
-        snapshot.state == SnapshotState::Live && !snapshot.name.starts_with(Snapshot::JOURNAL_PREFIX)
-    });
-    Ok(snapshots)
+/// Returns the snapshots that the files can be compared with, by their root and oldest first.
+fn comparable_snapshots(view: &View) -> Result<BTreeMap<Lin, Vec<Snapshot>>, StoreError> {
+    let mut by_root = BTreeMap::<_, Vec<_>>::new();
+    for snapshot in view.snapshots()? {
+        if snapshot.state == SnapshotState::Live && !snapshot.name.starts_with(Snapshot::JOURNAL_PREFIX) {
+            by_root.entry(snapshot.directory()).or_default().push(snapshot);
+        }
+    }
+    Ok(by_root)
 }
 
 impl Scene {
+    /// Returns the scene of the cluster's snapshots.
     fn of(view: View) -> Result<Self, StoreError> {
-        let snapshots = comparable_snapshots(&view)?;
+        let snapshots = comparable_snapshots(&view)?.remove(&Lin::ROOT).unwrap_or_default();
+        Self::new(view, Lin::ROOT, snapshots)
+    }
+
+    /// Returns the scenes of the directories that the incident has reached, or in which files have changed since the last snapshot
+    /// before the window. One pass over the change index serves all of the latter.
+    async fn of_directories(&self) -> Result<Vec<Self>> {
+        let view = self.view.clone();
+        let reached = self.findings.incident.as_ref().map(|incident| incident.roots.clone()).unwrap_or_default();
+        let cancel = CancelOnDrop::default();
+        let stop = cancel.0.clone();
+        runtime::blocking(move || {
+            let mut by_root = comparable_snapshots(&view)?;
+            let now = view.time_excluding_jumps(WINDOW);
+            let before_window = by_root.values().flatten().filter(|snapshot| snapshot.created.plus(WINDOW) < now);
+            let before_window = before_window.map(|snapshot| snapshot.id).max();
+            by_root.remove(&Lin::ROOT);
+            let Some(oldest) = by_root.values().flatten().map(|snapshot| snapshot.id).min() else {
+                return Ok(Vec::new());
+            };
+            let mut changes = changes::by_root(&view, before_window.unwrap_or(oldest).max(oldest), &stop)?;
+            let mut scenes = Vec::new();
+            for (root, snapshots) in by_root {
+                let is_reached = reached.contains_key(&root);
+                let positions = changes.remove(&root).filter(|_| !is_reached).map(Arc::from);
+                if is_reached || positions.is_some() {
+                    scenes.push(Self { positions, ..Self::new(view.clone(), root, snapshots)? });
+                }
+            }
+            Ok(scenes)
+        })
+        .await
+    }
+
+    fn new(view: View, root: Lin, snapshots: Vec<Snapshot>) -> Result<Self, StoreError> {
         let now = view.time_excluding_jumps(WINDOW);
         let first = snapshots.iter().rfind(|snapshot| snapshot.created.plus(WINDOW) < now).map(|snapshot| snapshot.id);
         let bases = view.base_snapshots()?;
@@ -143,11 +188,26 @@ impl Scene {
                 && snapshot.locked_until.is_none()
                 && findings.dismissals.iter().any(|dismissal| dismissal.accepted == snapshot.id)
         };
-        let spare = others.iter().find(is_spare).map(|snapshot| snapshot.id);
+        // If all schedules are those of directories, no newer snapshot of the cluster ever takes its place.
+        let outdated = snapshots.iter().filter(|snapshot| snapshot.created.plus(LOCK_PERIOD) < now);
+        let spare = others.iter().chain(outdated).find(is_spare).map(|snapshot| snapshot.id);
         let is_usable =
             |snapshot: &Snapshot| Some(snapshot.id) >= accepted && snapshot.created.plus(Onset::PERIOD + WINDOW) > now;
         let older = others.into_iter().filter(is_usable).collect();
-        Ok(Self { view, findings, snapshots, older, spare })
+        Ok(Self { view, findings, root, positions: None, snapshots, older, spare })
+    }
+
+    /// Compares the head with the snapshots, and reports what has been encrypted.
+    async fn examine(&self, context: &BackupContext, analyst: &mut Analyst) -> Result<(), StateError> {
+        analyst.positions.clone_from(&self.positions);
+        let found = self.compare(analyst).await;
+        // The search for a clean snapshot must see older changes too.
+        analyst.positions = None;
+        for (base, replaced) in found? {
+            let victims = self.attribute(base, self.view.revision(), &replaced).await?;
+            Box::pin(self.report(context, analyst, base, &replaced, victims)).await?;
+        }
+        Ok(())
     }
 
     /// Returns the files to report, by the index of the snapshot since which they were encrypted. The worst comparison opens an
@@ -202,7 +262,7 @@ impl Scene {
         let describe =
             move || Ok::<_, Failure>((Evidence::of(&view, &victims)?, Evidence::by_export(&view, &victims)?, victims));
         let (evidence, by_export, victims) = runtime::blocking(describe).await?;
-        let incident = match &self.findings.incident {
+        let incident = match self.findings.incident.as_ref().filter(|open| open.roots.contains_key(&self.root)) {
             Some(open) => open.clone(),
             None => match analyst.last_clean(&self.snapshots, base, replaced).await? {
                 Some(best) => {
@@ -217,7 +277,8 @@ impl Scene {
         let record = |findings: &mut Findings| {
             if findings.dismissals == self.findings.dismissals {
                 let open = findings.incident.get_or_insert_with(|| incident.clone());
-                open.add(&victims, replaced, &evidence, &by_export);
+                open.join(&incident);
+                open.add(self.root, &victims, replaced, &evidence, &by_export);
             }
         };
         context.state.update(Findings::NAME, By::NODE, record).await?;
@@ -244,12 +305,20 @@ impl Scene {
         }
         let snapshot = older.unwrap_or(best);
         warn!(files = evidence.files, snapshot = snapshot.name, "files are being encrypted");
+        let locked = Locked {
+            id: snapshot.id,
+            name: printable(&snapshot.name),
+            path: printable(&snapshot.path().to_string()),
+            is_clean: is_best_clean || older.is_some(),
+            clean: if is_best_clean { best.id } else { clean },
+        };
         Ok(Incident {
             detected: context.now(),
-            evidence,
-            snapshot: printable(&snapshot.name),
-            is_snapshot_clean: is_best_clean || older.is_some(),
-            clean: if is_best_clean { best.id } else { clean },
+            evidence: evidence.restored_from(&locked),
+            snapshot: locked.name.clone(),
+            is_snapshot_clean: locked.is_clean,
+            clean: locked.clean,
+            roots: BTreeMap::from([(self.root, locked)]),
             ..Incident::default()
         })
     }
@@ -317,11 +386,21 @@ async fn examine(context: &BackupContext, job: &Job, base: SnapshotId) -> Result
 pub fn hold_in_manifest(view: &View, cluster: ClusterId, site: SiteId, manifest: &mut Manifest) -> Result<()> {
     let Findings { incident, dismissals, .. } = Findings::of(view)?;
     if let Some(incident) = incident.filter(|incident| !incident.sites.contains(&site)) {
-        let clean = last_clean_backups(manifest, cluster, incident.clean, &dismissals);
+        let clean = backups_to_hold(manifest, cluster, &incident, &dismissals);
         manifest.backups.iter_mut().for_each(|backup| backup.held |= clean.contains(&backup.epoch));
         clean.into_iter().for_each(|backup| manifest.undelete(backup));
     }
     Ok(())
+}
+
+fn backups_to_hold(
+    manifest: &Manifest,
+    cluster: ClusterId,
+    incident: &Incident,
+    earlier: &[Dismissal],
+) -> BTreeSet<Epoch> {
+    let points = incident.clean_points().into_iter();
+    points.flat_map(|clean| last_clean_backups(manifest, cluster, clean, earlier)).collect()
 }
 
 /// Returns the newest backup of each policy that is no newer than the snapshot `clean`. Prefers those that were not made
@@ -358,7 +437,7 @@ impl Task for HoldTask {
         let read = |view: View| Ok::<_, StoreError>((Findings::of(&view)?, view.sites()?));
         if let (Findings { incident: Some(incident), dismissals, .. }, sites) = state.read_local(read).await? {
             let pending = sites.iter().filter(|site| !site.is_read_only() && !incident.sites.contains(&site.id));
-            let holds: Vec<_> = pending.map(|site| Box::pin(self.hold(site, incident.clean, &dismissals))).collect();
+            let holds: Vec<_> = pending.map(|site| Box::pin(self.hold(site, &incident, &dismissals))).collect();
             for error in futures::future::join_all(holds).await.into_iter().filter_map(Result::err) {
                 warn!(%error, "failed to hold the last clean backup");
             }
@@ -368,12 +447,12 @@ impl Task for HoldTask {
 }
 
 impl HoldTask {
-    async fn hold(&self, site: &Site, clean: SnapshotId, earlier: &[Dismissal]) -> Result<(), MaintenanceError> {
+    async fn hold(&self, site: &Site, incident: &Incident, earlier: &[Dismissal]) -> Result<(), MaintenanceError> {
         let context = &self.maintainer.context;
         let head = Box::pin(ClaimedSite::open(&self.maintainer, site.id)).await?.head().await?.0;
         let manifest = head.map(|head| head.manifest).unwrap_or_default();
         let mut held = Vec::new();
-        for epoch in last_clean_backups(&manifest, context.cluster, clean, earlier) {
+        for epoch in backups_to_hold(&manifest, context.cluster, incident, earlier) {
             if manifest.backups.iter().any(|backup| backup.epoch == epoch && !backup.held) {
                 Box::pin(self.maintainer.edit(site.id, epoch, Edit::Hold)).await?;
             }
@@ -382,10 +461,11 @@ impl HoldTask {
             held.push(format!("backup {epoch} at site {}", site.name));
         }
         let record = |findings: &mut Findings| {
-            if let Some(incident) = findings.incident.as_mut().filter(|incident| incident.clean == clean)
-                && incident.sites.insert(site.id)
+            if let Some(open) = findings.incident.as_mut().filter(|open| open.clean_points() == incident.clean_points())
+                && open.sites.insert(site.id)
             {
-                incident.held.extend_from_slice(&held);
+                open.held.retain(|backup| !held.contains(backup));
+                open.held.extend_from_slice(&held);
             }
         };
         Ok(context.state.update(Findings::NAME, By::NODE, record).await?)

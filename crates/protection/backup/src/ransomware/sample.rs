@@ -43,7 +43,7 @@ impl Sample {
 pub async fn has_data_only_in(view: &View, with: SnapshotId, without: SnapshotId, files: Vec<Lin>) -> Result<bool> {
     let view = view.clone();
     runtime::blocking(move || {
-        let (with, without) = (view.at(with)?, view.at(without)?);
+        let (with, without) = (view.at_covered(with)?, view.at_covered(without)?);
         for lin in files {
             if Sample::of(&without, lin)?.is_none() && Sample::of(&with, lin)?.is_some() {
                 return Ok(true);

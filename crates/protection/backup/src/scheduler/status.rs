@@ -1,5 +1,7 @@
 //! The one assessment of a schedule that alerts, metrics and the API all report.
 
+use std::collections::BTreeMap;
+
 use control::StateError;
 use namespace::{Destination, Destinations, View};
 use policy::schedule::Timing;
@@ -35,12 +37,22 @@ pub(crate) struct FailedSite {
 impl ScheduleStatus {
     /// Assesses all schedules at the wall clock time `now`.
     pub fn all(view: &View, now: Timestamp) -> Result<Vec<Self>, StateError> {
-        view.schedules()?.into_iter().map(|schedule| Self::of(view, schedule, now)).collect()
+        let settings = view.snapshot_schedules()?.into_iter();
+        let paths: BTreeMap<_, _> = settings.filter_map(|settings| Some((settings.name, settings.path?))).collect();
+        let status = |schedule: Schedule| {
+            let path = paths
+                .get(&schedule.name)
+                .filter(|_| !schedule.spec.paused && matches!(schedule.task, ScheduledTask::Snapshot(_)));
+            let missing = path.map_or(Ok(None), |path| missing_directory(view, path))?;
+            Self::of(view, schedule, missing, now)
+        };
+        view.schedules()?.into_iter().map(status).collect()
     }
 
-    fn of(view: &View, schedule: Schedule, now: Timestamp) -> Result<Self, StateError> {
+    /// `missing` is set for a snapshot schedule whose directory has gone.
+    fn of(view: &View, schedule: Schedule, missing: Option<Problem>, now: Timestamp) -> Result<Self, StateError> {
         let (timing, mut blocked) = match Timing::of(&schedule.spec, &schedule.state, now) {
-            Ok(timing) => (timing, None),
+            Ok(timing) => (timing, missing),
             Err(error) => (Timing::default(), Some(error.explain().or_code(ErrorCode::InvalidSetting))),
         };
         let mut last_backup = None;
@@ -110,6 +122,16 @@ impl ScheduleStatus {
             ScheduledTask::Backup { running, .. } => running,
             ScheduledTask::Snapshot(_) => None,
         }
+    }
+}
+
+fn missing_directory(view: &View, path: &str) -> Result<Option<Problem>, StateError> {
+    match view.resolve_directory(path.as_bytes()) {
+        Err(namespace::Failure::Rejected(_)) => Ok(Some(ErrorCode::NoDirectory.problem(text!(
+            "there is no directory at {}, so no snapshot is taken and none expires: restore it, or change or delete the schedule",
+            Span::path(path)
+        )))),
+        found => Ok(found.map(|_| None)?),
     }
 }
 

@@ -44,7 +44,7 @@ fn compared_extents(cluster: &Cluster) -> u64 {
 }
 
 fn snapshot(cluster: &Cluster, name: String) -> SnapshotId {
-    match cluster.change(Change::CreateSnapshot { name }) {
+    match cluster.change(Change::cluster_snapshot(name)) {
         Outcome::Snapshot(snapshot) => snapshot.id,
         other => panic!("{other:?}"),
     }
@@ -68,6 +68,23 @@ async fn small_changes_of_a_large_file_read_few_extents() {
     let job = cluster.back_up(&policy).await;
     let compared = compared_extents(&cluster) - before;
     assert!(compared < 50, "{compared} extents");
+    check(&cluster, &job, &cluster.view(), data).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn directory_snapshots_between_two_backups_hide_no_overwrite() {
+    let (mut cluster, policy, data, lin) = backed_up().await;
+    cluster.mkdir(Lin::ROOT, "other");
+    let before = compared_extents(&cluster);
+    for (name, offset) in [("data", 3_000_001), ("other", 6_000_000)] {
+        let directory = types::RelativePath::parse(name.as_bytes()).unwrap();
+        cluster.change(Change::CreateSnapshot { name: name.to_owned(), directory });
+        let write = overwrite(&mut cluster, lin, offset, 5000).await;
+        cluster.change(write);
+    }
+    let job = cluster.back_up(&policy).await;
+    assert!(compared_extents(&cluster) - before < 50);
     check(&cluster, &job, &cluster.view(), data).await;
     cluster.stop().await;
 }

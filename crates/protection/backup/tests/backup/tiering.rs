@@ -22,9 +22,7 @@ impl TieredSnapshots {
     /// Takes a snapshot, and tiers a random half of its blocks. Keeps the oldest and the newest snapshot.
     pub async fn add(&mut self, cluster: &Cluster, seed: &Seed) {
         let name = format!("tiered-{}", cluster.view().revision());
-        let Outcome::Snapshot(snapshot) = cluster.change(Change::CreateSnapshot { name }) else {
-            panic!("no snapshot")
-        };
+        let Outcome::Snapshot(snapshot) = cluster.change(Change::cluster_snapshot(name)) else { panic!("no snapshot") };
         self.0.truncate(1);
         self.0.push((snapshot.id, of_cluster(cluster, &cluster.view(), Lin::ROOT).await));
         tier_some(cluster, seed).await;

@@ -93,7 +93,7 @@ impl Fixture {
     }
 
     pub fn snapshot(&mut self, name: &str) -> SnapshotId {
-        match self.apply(Operation::Change(Change::CreateSnapshot { name: name.to_owned() })) {
+        match self.apply(Operation::Change(Change::cluster_snapshot(name))) {
             Outcome::Snapshot(snapshot) => snapshot.id,
             other => panic!("{other:?}"),
         }

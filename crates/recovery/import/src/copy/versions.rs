@@ -69,7 +69,7 @@ async fn read_block(context: &ImportContext, piece: Piece, uses: Uses) -> Option
 /// The views that are likely to have the data of a backup. Its methods perform blocking I/O.
 struct Search {
     live: View,
-    /// The last snapshot up to the backup's time, and the first after it.
+    /// The last snapshot of the cluster up to the backup's time, and the first after it.
     snapshots: Vec<View>,
     backup: Backup,
     unreadable: Unreadable,
@@ -77,7 +77,10 @@ struct Search {
 
 impl Search {
     fn new(live: View, backup: Backup) -> Result<Self, ClusterError> {
-        let all = live.snapshots()?.into_iter().filter(|snapshot| snapshot.state == SnapshotState::Live);
+        let all = live
+            .snapshots()?
+            .into_iter()
+            .filter(|snapshot| snapshot.state == SnapshotState::Live && snapshot.root.is_none());
         let (later, earlier): (Vec<_>, Vec<_>) =
             all.partition(|snapshot| snapshot.created > backup.info().snapshot_time);
         let nearest = earlier.last().into_iter().chain(later.first());

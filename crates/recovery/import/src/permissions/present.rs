@@ -1,12 +1,11 @@
 //! Finds what has become of a saved inode in the cluster. All functions perform blocking I/O.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use cluster::ClusterError;
 use control::optional;
 use namespace::{Failure, View};
-use types::{Acl, Export, FileKind, Lin, Permissions, Snapshot, SnapshotState, Trustee};
+use types::{Acl, Export, FileKind, Lin, Permissions, Snapshot, SnapshotId, Trustee};
 
 use super::{Decision, Inode, PermissionCheck, SHARED_BITS};
 
@@ -15,10 +14,10 @@ use super::{Decision, Inode, PermissionCheck, SHARED_BITS};
 pub struct Present {
     /// The live files.
     pub live: View,
-    /// The snapshots in between, oldest first.
-    pub later: Arc<[View]>,
-    /// The newest snapshot before those. It has the final permissions of its inodes that have been removed.
-    pub earlier: Option<View>,
+    /// The view in which snapshots are read, so that none is deleted meanwhile.
+    pub snapshots: View,
+    /// The oldest of the snapshots in between.
+    pub first_later: Option<SnapshotId>,
     /// Compares the versions.
     pub check: PermissionCheck,
     /// Whether the restore goes to another path, where no access list follows it.
@@ -28,21 +27,21 @@ pub struct Present {
 impl Present {
     /// Prepares for a restore in place. `is_later` selects the snapshots that are newer than its source.
     pub fn new(live: View, may_widen: bool, is_later: impl Fn(&Snapshot) -> bool) -> Result<Self, ClusterError> {
-        let snapshots = live.snapshots()?.into_iter().filter(|found| found.state == SnapshotState::Live);
-        let (later, earlier): (Vec<_>, Vec<_>) = snapshots.partition(is_later);
-        let earlier = earlier.last().map(|found| live.at(found.id)).transpose()?;
-        let later = later.iter().map(|found| live.at(found.id)).collect::<Result<_, _>>()?;
-        Ok(Self { check: PermissionCheck::new(&live, may_widen)?, live, later, earlier, is_elsewhere: false })
+        let first_later = live.snapshots()?.into_iter().find(is_later).map(|found| found.id);
+        let check = PermissionCheck::new(&live, may_widen)?;
+        Ok(Self { check, snapshots: live.clone(), live, first_later, is_elsewhere: false })
     }
 
     /// Decides on an inode that has its LIN from this cluster. `replaced` are the live inodes whose names it takes.
     pub fn decide(&self, saved: Inode, replaced: &[Lin]) -> Result<Decision, Failure> {
         let lin = saved.file.lin;
-        let last = match (self.last_view_with(lin)?, &self.earlier) {
-            (None, Some(earlier)) if exists(earlier, lin)? => Some(earlier),
-            (last, _) => last,
-        };
-        self.decide_against(saved, last, replaced)
+        let mut last = self.last_view_with(lin)?;
+        if last.is_none() {
+            // The newest snapshot before those in between has the final permissions of its inodes that have been removed.
+            let earlier = self.snapshots.snapshots_covering(lin)?.into_iter().rfind(|id| !self.is_later(*id));
+            last = earlier.map_or(Ok(None), |earlier| self.view_with(earlier, lin))?;
+        }
+        self.decide_against(saved, last.as_ref(), replaced)
     }
 
     /// `last` is the newest view that has the inode.
@@ -65,6 +64,7 @@ impl Present {
     /// private, because that directory will no longer protect it.
     pub fn decide_in(&self, saved: &View, lin: Lin, replaced: Option<Lin>) -> Result<Decision, Failure> {
         let last = self.last_view_with(lin)?;
+        let last = last.as_ref();
         let mut decision = self.decide_against(Inode::read(saved, lin)?, last.or(Some(saved)), replaced.as_slice())?;
         let Some((view, former)) = last.zip(only_parent(saved, lin)?) else { return Ok(decision) };
         let mut next = only_parent(view, lin)?;
@@ -80,15 +80,31 @@ impl Present {
         Ok(decision)
     }
 
-    /// Returns the newest view in which an inode has a name. The snapshots that have one are consecutive.
-    fn last_view_with(&self, lin: Lin) -> Result<Option<&View>, Failure> {
+    /// Returns the newest view in which an inode has a name. Of the snapshots that cover it, those that have one are consecutive.
+    fn last_view_with(&self, lin: Lin) -> Result<Option<View>, Failure> {
         if exists(&self.live, lin)? {
-            return Ok(Some(&self.live));
+            return Ok(Some(self.live.clone()));
         }
-        let mut result = Ok(());
-        let count =
-            self.later.partition_point(|view| exists(view, lin).map_err(|error| result = Err(error)) == Ok(true));
-        result.map(|()| self.later.get(count.checked_sub(1)?))
+        let mut covering = self.snapshots.snapshots_covering(lin)?;
+        covering.retain(|id| self.is_later(*id));
+        let mut last = None;
+        let mut unknown = covering.as_slice();
+        while let (earlier, [middle, later @ ..]) = unknown.split_at(unknown.len() / 2) {
+            let found = self.view_with(*middle, lin)?;
+            unknown = if found.is_some() { later } else { earlier };
+            last = found.or(last);
+        }
+        Ok(last)
+    }
+
+    fn is_later(&self, snapshot: SnapshotId) -> bool {
+        self.first_later.is_some_and(|first| snapshot >= first)
+    }
+
+    /// Returns the view of a snapshot if an inode has a name in it.
+    fn view_with(&self, snapshot: SnapshotId, lin: Lin) -> Result<Option<View>, Failure> {
+        let view = self.snapshots.at_covered(snapshot)?;
+        Ok(exists(&view, lin)?.then_some(view))
     }
 
     /// Returns those to whom an inode gives more than the access list of a directory does.

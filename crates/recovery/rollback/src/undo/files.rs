@@ -5,7 +5,7 @@
 //! means an inode together with all such copies, and is identified by the LIN of the original. This lets a later undo
 //! recognize what an earlier one has done.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use control::optional;
 use import::Unreadable;
@@ -60,11 +60,11 @@ pub struct Files {
 
 impl Files {
     pub fn new(live: View, snapshot: SnapshotId) -> Result<Self> {
-        let base = SnapshotView { id: snapshot, view: live.at(snapshot)? };
+        let base = SnapshotView { id: snapshot, view: live.at_covered(snapshot)? };
         let mut later = Vec::new();
         for found in live.snapshots()?.into_iter().rev() {
             if found.state == SnapshotState::Live && found.revision > base.view.revision() {
-                later.push(SnapshotView { id: found.id, view: live.at(found.id)? });
+                later.push(SnapshotView { id: found.id, view: live.at_covered(found.id)? });
             }
         }
         let temporaries = Temporaries::default();
@@ -74,7 +74,7 @@ impl Files {
 
     /// Returns whether some of the data of a version cannot be read.
     pub fn is_unreadable(&self, version: Version) -> Result<bool> {
-        Ok(self.unreadable.affects(&self.live.at(version.snapshot)?, version.lin)?)
+        Ok(self.unreadable.affects(&self.live.at_covered(version.snapshot)?, version.lin)?)
     }
 
     /// Returns whether some of the data of the live inode `lin` cannot be read.
@@ -137,13 +137,22 @@ impl Files {
     /// Returns the entry that `view` has in a slot, if any.
     pub fn lookup(&self, view: &View, slot: &Slot) -> Result<Option<DirectoryEntry>> {
         let Some(parent) = self.inode(view, slot.parent)? else { return Ok(None) };
+        // A directory snapshot does not know what else was in the directories above its root.
+        if !view.covers(parent.lin)? {
+            return Ok(None);
+        }
         Ok(optional(view.lookup(parent.lin, &slot.name))?)
     }
 
     /// Returns the version of a file in the newest snapshot that has it and was taken before the revision `before`.
     /// Snapshots older than `base` are not considered.
     pub fn newest(&self, file: Lin, before: Revision) -> Result<Option<Version>> {
-        for saved in self.later.iter().chain([&self.base]).filter(|saved| saved.view.revision() < before) {
+        let mut covering = BTreeSet::new();
+        for lin in self.copies.get(&file).into_iter().flatten().chain([&file]) {
+            covering.extend(self.live.snapshots_covering(*lin)?);
+        }
+        let later = self.later.iter().filter(|saved| covering.contains(&saved.id));
+        for saved in later.chain([&self.base]).filter(|saved| saved.view.revision() < before) {
             if let Some(inode) = self.inode(&saved.view, file)? {
                 return Ok(Some(saved.version(&inode)));
             }

@@ -71,12 +71,16 @@ impl Gaps {
         let flooder = gap.actor.as_ref().map(|actor| actor.describe(&users));
         let cause = flooder.map(|user| format!(" in {}, where {user} made too many changes", printable(&gap.path)));
         let cause = cause.unwrap_or_default();
-        let usable = view.snapshots()?.into_iter().find(|later| later.is_visible() && later.revision >= gap.until);
+        let base = view.snapshot(self.snapshot)?;
+        let covered = base.path().absolute();
+        let is_usable =
+            |later: &types::Snapshot| later.is_visible() && later.revision >= gap.until && later.covers(&covered);
+        let usable = view.snapshots()?.into_iter().find(is_usable);
         let choice = usable.map(|later| format!("use snapshot {} or a later one, or ", later.name)).unwrap_or_default();
         let message = format!(
             "the file audit has a gap after snapshot {}{cause}, so it is not known who changed what: {choice}roll \
              back everyone's changes",
-            view.snapshot(self.snapshot)?.name
+            base.name
         );
         Err(Failure::new(ErrorKind::Conflict, ErrorCode::AuditGap, message).into())
     }
@@ -156,6 +160,13 @@ fn from_difference(files: &Files, file: Lin, is_written: bool, recorded: History
     let live = files.inode(&files.live, file)?;
     let before = BTreeSet::from_iter(files.names(&files.base.view, file)?.into_keys());
     let now = BTreeSet::from_iter(files.names(&files.live, file)?.into_keys());
+    // A directory snapshot does not say where else a file was. One that has been moved in must not be removed as new.
+    let was_elsewhere = saved
+        .as_ref()
+        .map_or(file.0 <= since.0, |inode| inode.kind != FileKind::Directory && inode.nlink as usize > before.len());
+    if was_elsewhere && !files.base.view.covers(Lin::ROOT)? {
+        return Ok(History { is_incomplete: true, ..recorded });
+    }
     let moved = now.iter().find(|slot| before.iter().all(|former| former.parent != slot.parent));
     let mut history = History {
         kind: saved.as_ref().map(|inode| inode.kind),

@@ -43,8 +43,8 @@ pub enum Metadata {
 impl Metadata {
     pub fn read(&self, live: &View) -> Result<Inode, namespace::Failure> {
         match self {
-            Self::Saved { version, .. } => Inode::read(&live.at(version.snapshot)?, version.lin),
-            Self::Final(version) => Inode::read_final(&live.at(version.snapshot)?, version.lin),
+            Self::Saved { version, .. } => Inode::read(&live.at_covered(version.snapshot)?, version.lin),
+            Self::Final(version) => Inode::read_final(&live.at_covered(version.snapshot)?, version.lin),
             Self::Live(source) => Inode::read(live, *source),
             Self::Narrowed { inode, .. } => Ok(Inode::clone(inode)),
         }
@@ -243,7 +243,7 @@ impl Goal {
             }
         }
         if self.current.is_none() || history.copied != Some(found.revision) {
-            self.kind = files.live.at(found.snapshot)?.attributes(found.lin)?.kind;
+            self.kind = files.live.at_covered(found.snapshot)?.attributes(found.lin)?.kind;
             self.content = Some(Content::Copy(found));
             let live = self.current.filter(|_| history.attributes.last_by_others.is_some()).map(Metadata::Live);
             self.metadata = self.metadata.take().or(live);
@@ -321,7 +321,7 @@ fn has_writes_of_others(files: &Files, file: Lin, data: AspectHistory, version: 
     let Some(version) = version.filter(|version| !data.has_other_change_after(version.taken)) else { return Ok(false) };
     // If the snapshot has both the original and an earlier undo's copy, others may have written to the inode that is
     // not this version.
-    Ok(files.names(&files.live.at(version.snapshot)?, file)?.values().all(|lin| *lin == version.lin))
+    Ok(files.names(&files.live.at_covered(version.snapshot)?, file)?.values().all(|lin| *lin == version.lin))
 }
 
 /// Returns the version to restore for one aspect (data or attributes) of a file. That is the base snapshot's if nobody

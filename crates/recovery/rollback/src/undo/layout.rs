@@ -114,7 +114,8 @@ impl Layout {
             if !is_planned
                 && files.inode(&files.live, directory)?.is_none()
                 && let Some(version) = files.newest(directory, files.live.revision())?
-                && let Some(slot) = files.names(&files.live.at(version.snapshot)?, directory)?.into_keys().next()
+                && let Some(slot) =
+                    files.names(&files.live.at_covered(version.snapshot)?, directory)?.into_keys().next()
             {
                 pending.insert(slot.parent);
                 self.goals.insert(directory, Goal::parent(version, slot));

@@ -450,7 +450,7 @@ impl Builder {
     /// Counts a copy that is created at `slot` against the quotas.
     fn charge(&mut self, content: Content, slot: &Slot) -> Result<()> {
         let Content::Copy(version) = content else { return Ok(()) };
-        let inode = self.layout.files.live.at(version.snapshot)?.attributes(version.lin)?;
+        let inode = self.layout.files.live.at_covered(version.snapshot)?.attributes(version.lin)?;
         let quotas = self.quotas(slot)?;
         self.plan.growth.add(&inode, &quotas);
         Ok(())

@@ -98,7 +98,7 @@ impl Fixture {
     fn change(&self, words: &[&str]) -> Change {
         let (parent, name) = self.slot(words[1]);
         match *words {
-            ["snap", snapshot] => Change::CreateSnapshot { name: snapshot.to_owned() },
+            ["snap", snapshot] => Change::cluster_snapshot(snapshot),
             ["mkdir", _] => Change::Create(Create::new(parent, name, NewInode::new(FileKind::Directory, 0o644))),
             ["put", _, text] => {
                 let inode = NewInode { content: inline(text), size: 1, ..NewInode::new(FileKind::File, 0o644) };

@@ -6,7 +6,7 @@ use control::job::{JobError, JobKind, Progress};
 use control::optional;
 use namespace::{Region, View};
 use serde::{Deserialize, Serialize};
-use types::{Action, BlockId, FileExtent, FileKind, Lin, Name, Revision, SessionId, SnapshotState};
+use types::{Action, BlockId, FileExtent, FileKind, Lin, Name, Revision, SessionId};
 use wire::Failure;
 use wire::v1::DefragmentReport;
 
@@ -231,11 +231,10 @@ impl Walk {
     }
 }
 
-/// Returns the blocks that the newest snapshot has in the examined range. An older one can share no others with the head.
+/// Returns the blocks that the newest snapshot of a file has in the examined range. An older one can share no others with the head.
 fn blocks_in_snapshot(view: &View, lin: Lin, survey: &Survey) -> Result<BTreeSet<BlockId>, ClusterError> {
-    let newest = view.snapshots()?.into_iter().rfind(|snapshot| snapshot.state == SnapshotState::Live);
-    let Some(newest) = newest else { return Ok(BTreeSet::new()) };
-    let listed = optional(view.at(newest.id)?.extents_in(lin, survey.range.clone()))?.unwrap_or_default();
+    let Some(newest) = view.snapshots_covering(lin)?.pop() else { return Ok(BTreeSet::new()) };
+    let listed = optional(view.at_covered(newest)?.extents_in(lin, survey.range.clone()))?.unwrap_or_default();
     Ok(listed.extents.iter().filter_map(in_block).map(|extent| extent.block).collect())
 }
 

@@ -15,8 +15,10 @@ use crate::{ReplicatedState, Result};
 
 /// What an operation changes or captures, as far as lease holders are concerned.
 pub(crate) enum Affected {
-    /// The files below a directory: their quota or placement rule is set, or a snapshot is taken.
+    /// The files below a directory: their quota or placement rule is set.
     Tree { root: Lin, flush_before: bool, flush_after: bool },
+    /// The path of a snapshot that is taken.
+    Snapshot(Vec<u8>),
     /// The paths of a policy, whose backup starts.
     Policy(PolicyId),
     /// The export with this name. An update may go on to replace the ACL, so its handler refreshes the holders, once, at the end.
@@ -44,9 +46,7 @@ impl Affected {
             Some(Self::Tree { root, flush_before, flush_after: true })
         };
         match operation {
-            Operation::Change(Change::CreateSnapshot { .. }) => {
-                Some(Self::Tree { root: Lin::ROOT, flush_before: true, flush_after: false })
-            }
+            Operation::Change(Change::CreateSnapshot { directory, .. }) => Some(Self::Snapshot(directory.absolute())),
             Operation::Job(JobOperation::Start { policy, .. }) => Some(Self::Policy(*policy)),
             // The first flush brings the usage up to date. What a holder has not sent by then stays covered by its allowance.
             Operation::Quota(QuotaOperation::Set { account, .. }) => quota(account, true),
@@ -87,6 +87,7 @@ impl Affected {
                 before.extend(flush_before.then_some(Holders::Below(root)));
                 after.flushed = flush_after.then_some(Holders::Below(root));
             }
+            Self::Snapshot(path) => before.push(Holders::OnPaths(vec![path])),
             Self::Policy(policy) => {
                 if let Ok(policy) = view.policy(policy) {
                     let paths = policy.spec.definition.paths.into_iter().map(String::into_bytes).collect();

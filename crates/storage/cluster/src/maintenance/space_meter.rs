@@ -87,6 +87,7 @@ fn message(space: RetainedSpace) -> v1::RetainedSpace {
         base_bytes: space.base_bytes,
         freeing_bytes: space.freeing_bytes,
         exclusive_bytes: space.exclusive_bytes.into_iter().map(|(snapshot, bytes)| (snapshot.0, bytes)).collect(),
+        bytes_by_directory: space.bytes_by_directory.into_iter().map(|(lin, bytes)| (lin.0, bytes)).collect(),
         ..v1::RetainedSpace::default()
     }
 }

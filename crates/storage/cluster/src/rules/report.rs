@@ -61,7 +61,7 @@ pub async fn explain(survey: &Survey, lin: Lin, snapshot: Option<SnapshotId>) ->
         unchecked: unchecked.filter_map(|volume| volume.parse().ok()).collect(),
     };
     let read = move |view: View| -> Result<v1::Explanation> {
-        let files = snapshot.map_or_else(|| Ok(view.clone()), |snapshot| view.at(snapshot))?;
+        let files = snapshot.map_or_else(|| Ok(view.clone()), |snapshot| view.at_covered(snapshot))?;
         Report::read(&view)?.explain(lin, &Layout::read(&files, lin)?, &unreliable)
     };
     survey.state.read(read).await
@@ -85,7 +85,7 @@ fn former_path(view: &View, directory: Lin) -> Result<Bytes> {
         return Ok(Bytes::new());
     }
     // The search skips snapshots that are being deleted.
-    for snapshot in view.snapshots()?.iter().rev().filter_map(|snapshot| view.at(snapshot.id).ok()) {
+    for snapshot in view.snapshots()?.iter().rev().filter_map(|snapshot| view.at_covered(snapshot.id).ok()) {
         let found = path(&snapshot, directory)?;
         if !found.is_empty() {
             return Ok(found);

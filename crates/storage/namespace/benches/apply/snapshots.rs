@@ -37,7 +37,7 @@ pub const OPERATIONS: &[(&str, Prepare)] = &[
 ];
 
 fn create(fixture: &Fixture) -> Change {
-    Change::CreateSnapshot { name: format!("snapshot {}", fixture.next) }
+    Change::cluster_snapshot(format!("snapshot {}", fixture.next))
 }
 
 /// Drops the existing snapshots and takes a new one.

@@ -67,7 +67,7 @@ impl Guard<'_> {
             | Change::Append(Append { lin, mtime, .. }) => self.write(*lin, mtime, now),
             Change::Rewrite(Rewrite { lin, .. }) => self.rewrite(*lin),
             Change::Clone(CloneRange { from, snapshot, to, mtime, .. }) => {
-                let point = snapshot.map_or(ReadPoint::Head, |id| ReadPoint::At(Revision(id.0)));
+                let point = snapshot.map_or(ReadPoint::Head, |id| ReadPoint::at(Revision(id.0)));
                 Guard::new(self.rows, point, self.subject, self.cost)?.authorize(*from, Need::Read)?;
                 self.write(*to, mtime, now)
             }

@@ -27,12 +27,18 @@ impl AliasScope<'_> {
     pub fn confine(&self, file: &Attributes, acl: Acl) -> Result<Acl, Failure> {
         let list = acl.alias().and_then(|alias| self.lists.by_alias.get(&alias));
         let Some(top) = list.filter(|list| list.is_enforced).map(|list| list.directory) else { return Ok(acl) };
-        // A directory that has been restored since a snapshot has another LIN there.
-        let is_inside = top == self.root
-            || file.nlink == 0
-            || self.contains(top, file)?
-            || (self.point != ReadPoint::Head && version::<Inodes>(self.rows, self.point, &top)?.is_none());
+        let is_inside = top == self.root || file.nlink == 0 || self.contains(top, file)? || self.is_newer(top)?;
         Ok(if is_inside { acl } else { acl.without_alias() })
+    }
+
+    /// Returns whether a snapshot precedes a directory. One that has been restored since has another LIN there.
+    fn is_newer(&self, directory: Lin) -> Result<bool, Failure> {
+        Ok(match self.point {
+            ReadPoint::Head => false,
+            ReadPoint::At { root: None, .. } => version::<Inodes>(self.rows, self.point, &directory)?.is_none(),
+            // A directory snapshot also lacks older ones. A LIN is at most its creation revision.
+            ReadPoint::At { revision, root: Some(_) } => directory.0 > revision.0,
+        })
     }
 
     fn contains(&self, top: Lin, file: &Attributes) -> Result<bool, Failure> {

@@ -32,11 +32,8 @@ use crate::fs::standby;
 use crate::schema::keys::XattrKey;
 use crate::schema::rows::Stamped;
 use crate::schema::tables::{Leases, Opens, Sessions, Snapshots, Xattrs};
+use crate::storage::tree::DIRECTORIES_MAX;
 use crate::storage::{Read as _, ReadPoint, Rows, access_lists, tree, version};
-
-/// The most directories that one search for a path visits. Renames can nest directories without limit, and a change is
-/// checked while it holds up all others.
-const DIRECTORIES_MAX: usize = 8192;
 
 /// What a subject wants to do with an inode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,21 +76,20 @@ pub struct Guard<'a> {
 }
 
 impl<'a> Guard<'a> {
-    /// Fails for a snapshot that is hidden from clients, unless a standby serves it.
+    /// Fails for a snapshot that is hidden from clients, unless a standby serves it. Confines a snapshot to what it covers.
     pub fn new(
         rows: &'a dyn Rows,
-        point: ReadPoint,
+        mut point: ReadPoint,
         subject: &'a Subject,
         cost: &'a Cell<usize>,
     ) -> Result<Self, Failure> {
         let mut is_current = true;
-        if let ReadPoint::At(revision) = point {
+        if let ReadPoint::At { revision, .. } = point {
             let id = SnapshotId(revision.0);
             is_current = standby::served(rows)? == Some(id);
-            let is_visible = rows.row::<Snapshots>(&id)?.is_some_and(|row| row.snapshot.is_visible());
-            if !is_current && (subject.hides_snapshots || !is_visible) {
-                return Err(no_record(RecordKind::Snapshot, id).into());
-            }
+            let row = rows.row::<Snapshots>(&id)?;
+            let row = row.filter(|row| is_current || (!subject.hides_snapshots && row.snapshot.is_visible()));
+            point = ReadPoint::of(&row.ok_or_else(|| no_record(RecordKind::Snapshot, id))?.snapshot);
         }
         let lists = access_lists(rows)?;
         Ok(Self { rows, point, is_current, subject, cost, session: None, lists, is_change: false })
@@ -160,12 +156,17 @@ impl<'a> Guard<'a> {
 
     /// Loads an inode without any check.
     pub fn inode(&self, lin: Lin) -> Result<Protected, Failure> {
-        self.inode_in(&self.alias_scope(), lin)
+        self.load(&self.alias_scope(), self.point, lin)
     }
 
+    /// Loads a directory above an inode that has been loaded. A directory snapshot has all of those, so none is looked for again.
     fn inode_in(&self, scope: &AliasScope<'_>, lin: Lin) -> Result<Protected, Failure> {
+        self.load(scope, self.point.unconfined(), lin)
+    }
+
+    fn load(&self, scope: &AliasScope<'_>, point: ReadPoint, lin: Lin) -> Result<Protected, Failure> {
         self.cost.set(self.cost.get() + 2);
-        let Stamped { revision, row } = tree::inode(self.rows, self.point, lin)?;
+        let Stamped { revision, row } = tree::inode(self.rows, point, lin)?;
         let acl = if row.xattrs == 0 { None } else { self.xattr(lin, Acl::ACCESS)? };
         self.protect(scope, row.attributes(lin, revision), acl)
     }

@@ -9,9 +9,10 @@ use types::{Acl, Attributes, Export, FileKind, Lin, Name, OperationError, Revisi
 use super::{DIRECTORIES_MAX, Guard, Need, Protected};
 use crate::error::{Failure, unless_rejected};
 use crate::fs::standby;
-use crate::schema::keys::EntryKey;
-use crate::schema::tables::Inodes;
+use crate::schema::keys::{EntryKey, Key as _};
+use crate::schema::tables::{Inodes, Versioned as _};
 use crate::snapshot::SnapshotTable;
+use crate::storage::keepers::{NEVER, RowVersion, Walks};
 use crate::storage::{ReadPoint, tree, version};
 
 /// A component of a path whose inode no longer exists.
@@ -28,7 +29,7 @@ impl Guard<'_> {
             return Ok(());
         }
         let subject = Subject { skips_ancestors: false, principal: None, ..self.subject.clone() };
-        let point = standby::served(self.rows)?.map_or(ReadPoint::Head, |id| ReadPoint::At(Revision(id.0)));
+        let point = standby::served(self.rows)?.map_or(ReadPoint::Head, |id| ReadPoint::at(Revision(id.0)));
         let today = Guard { point, is_current: true, subject: &subject, session: None, ..self.clone() };
         Ok(unless_rejected(self.check_successors(&today, lin, need))?.ok_or(OperationError::AccessDenied { lin })?)
     }
@@ -111,14 +112,23 @@ impl Guard<'_> {
     }
 
     /// Returns the last snapshot, from this one on, in which an inode has a name. It is found by bisection, so for a file that
-    /// has returned from a recycle bin it is the last before any one of its removals.
+    /// has returned from a recycle bin it is the last before any one of its removals. A directory snapshot that does not cover
+    /// the inode is skipped: that it lacks the inode says nothing.
     fn newest_snapshot_with(&self, lin: Lin) -> Result<ReadPoint, Failure> {
         let mut newest = self.point;
-        let ReadPoint::At(revision) = newest else { return Ok(newest) };
+        let ReadPoint::At { revision, .. } = newest else { return Ok(newest) };
         let table = SnapshotTable::of(self.rows)?;
-        let mut unknown = table.live.split_at(table.live.partition_point(|id| id.0 <= revision.0)).1;
+        let mut walks = Walks::default();
+        let inode = RowVersion { family: Inodes::HISTORY, key: &lin.encode(), lifetime: revision.next()..NEVER };
+        let keepers = table.live.keepers(self.rows, &mut walks, &inode)?;
+        self.cost.set(self.cost.get() + walks.cost);
+        if !keepers.is_exact {
+            return Err(OperationError::AccessDenied { lin }.into());
+        }
+        let keepers = keepers.sorted();
+        let mut unknown = keepers.as_slice();
         while let (earlier, [middle, later @ ..]) = unknown.split_at(unknown.len() / 2) {
-            let point = ReadPoint::At(Revision(middle.0));
+            let point = table.get(*middle).map_or(newest, ReadPoint::of);
             if self.is_linked(lin, point)? {
                 newest = point;
                 unknown = later;

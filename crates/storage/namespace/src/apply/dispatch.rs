@@ -111,7 +111,10 @@ fn perform_change(tx: &mut Transaction<'_>, change: &Change, mut enforcement: En
         Change::WriteInline { lin, bytes, mtime } => write::write_inline(tx, *lin, bytes, *mtime),
         Change::Patch { lin, pieces, mtime } => write::patch(tx, *lin, pieces, *mtime),
         Change::MarkRead { lin } => access::mark_read(tx, *lin),
-        Change::CreateSnapshot { name } => snapshot::take(tx, name, None).map(Outcome::Snapshot),
+        Change::CreateSnapshot { name, directory } => {
+            let root = snapshot::resolve_root(tx, directory.as_bytes())?;
+            snapshot::take(tx, name, snapshot::Origin { root, schedule: None }).map(Outcome::Snapshot)
+        }
         Change::DeleteSnapshot { snapshot } => snapshot::delete(tx, *snapshot),
         Change::DropStep { snapshot, rows_max } => snapshot::drop_step(tx, *snapshot, *rows_max),
         Change::AcknowledgeFreed { node, replicas } => {

@@ -19,8 +19,9 @@ pub fn audit_event(tx: &Transaction<'_>, operation: &Operation) -> Result<Option
         Operation::Register(registration) => return registration_event(tx, registration),
         Operation::Job(JobOperation::Start { policy, .. }) => (Action::StartBackup, policy_name(tx, *policy)?),
         Operation::Job(JobOperation::Cancel { job }) => (Action::CancelBackup, job_name(tx, *job)?),
-        Operation::Change(Change::CreateSnapshot { name }) => {
-            return Ok(snapshot_event(Action::CreateSnapshot, name.clone()));
+        Operation::Change(Change::CreateSnapshot { name, directory }) => {
+            let resource = if directory.is_root() { name.clone() } else { format!("{name}: {directory}") };
+            return Ok(snapshot_event(Action::CreateSnapshot, resource));
         }
         Operation::Change(Change::DeleteSnapshot { snapshot }) => {
             return Ok(snapshot_event(Action::DeleteSnapshot, snapshot_name(tx, *snapshot)?));

@@ -183,7 +183,7 @@ const fn is_replayable(result: &OperationResult) -> bool {
 }
 
 /// Rebuilds an operation's result from its audit record. A site, policy or job is returned in its current state, or
-/// reported as not found if it has been deleted since.
+/// reported as not found if it has been deleted since. So is a directory snapshot that is gone.
 fn result_of(
     tx: &Transaction<'_>,
     operation: &Operation,
@@ -195,9 +195,12 @@ fn result_of(
     }
     let number = revision.0;
     let (what, found) = match operation {
-        Operation::Change(Change::CreateSnapshot { .. }) => {
-            let created = snapshot::new_record(SnapshotId(number), record.event.resource.clone(), record.at);
-            (RecordKind::Snapshot, Some(Outcome::Snapshot(created)))
+        Operation::Change(Change::CreateSnapshot { name, directory }) => {
+            let id = SnapshotId(number);
+            let root = tx.row::<crate::schema::tables::Snapshots>(&id)?.and_then(|row| row.snapshot.root);
+            let is_known = root.is_some() || directory.is_root();
+            let created = types::Snapshot { root, ..snapshot::new_record(id, name.clone(), record.at) };
+            (RecordKind::Snapshot, is_known.then_some(Outcome::Snapshot(created)))
         }
         Operation::Register(Registration::UpdateSite { site, .. }) => {
             (RecordKind::Site, tx.row::<Sites>(site)?.map(Outcome::Site))

@@ -83,7 +83,7 @@ fn start(
     let name =
         job_state::snapshot_name(JobId(tx.progress.last_ids.job + 1), &destinations.policy.spec.name, &first.site);
     let name = snapshot::unused_name(tx, &name)?;
-    let snapshot = snapshot::take(tx, &name, None)?;
+    let snapshot = snapshot::take(tx, &name, snapshot::Origin::default())?;
     let run = Run { policy: &destinations.policy, snapshot, first_snapshot: None, coordinator, shrinkage, full };
     // Invalidates a scheduled run that was planned before this one started.
     schedule::modify(tx, destinations.policy.id.into(), |_, _| {})?;
@@ -98,7 +98,7 @@ fn fresh_snapshot(tx: &mut Transaction<'_>, id: JobId) -> Result<SnapshotId, Fai
     let name =
         job_state::snapshot_name(id, &policy::existing(&*tx, job.policy)?.spec.name, &site::existing(tx, job.site)?);
     let name = snapshot::unused_name(tx, &name)?;
-    let fresh = snapshot::take(tx, &name, None)?.id;
+    let fresh = snapshot::take(tx, &name, snapshot::Origin::default())?.id;
     if let Some((old, mut row)) = tx.row::<Snapshots>(&job.snapshot)?.zip(tx.row::<Snapshots>(&fresh)?) {
         row.circumstances.is_manual = old.circumstances.is_manual;
         row.circumstances.is_by_operator = old.circumstances.is_by_operator;

@@ -143,7 +143,8 @@ fn start(tx: &mut Transaction<'_>, id: ScheduleId, at: Timestamp, run: &Schedule
     }
 }
 
-/// Deletes first, to make space below the snapshot limit; if the new snapshot is rejected, the deletions roll back.
+/// Deletes first, to make space below the snapshot limit. If the new snapshot is rejected, the deletions roll back, so a schedule whose
+/// directory has gone expires nothing.
 fn rotate_snapshots(
     tx: &mut Transaction<'_>,
     id: ScheduleId,
@@ -159,8 +160,9 @@ fn rotate_snapshots(
         }
     }
     let name = snapshot::unused_name(tx, name)?;
-    let taken = snapshot::take(tx, &name, Some(id))?;
-    let lock_for = tx.row::<SnapshotSchedules>(&id)?.and_then(|schedule| schedule.lock_for);
+    let SnapshotSchedule { path, lock_for, .. } = tx.row::<SnapshotSchedules>(&id)?.unwrap_or_default();
+    let root = snapshot::resolve_root(tx, path.unwrap_or_default().as_bytes())?;
+    let taken = snapshot::take(tx, &name, snapshot::Origin { root, schedule: Some(id) })?;
     lock_for.map_or(Ok(()), |period| snapshot::lock(tx, taken.id, period))
 }
 

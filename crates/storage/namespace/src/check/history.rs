@@ -15,6 +15,7 @@ use crate::schema::keys::{ChangedKey, DeadKey, ExtentKey, Key as _, KeyRange};
 use crate::schema::rows::{ChangedRow, Stamped};
 use crate::schema::tables::{Changes, Deadlist, Inodes, Snapshots, Versioned};
 use crate::snapshot::filled::REGION_LENGTH;
+use crate::storage::keepers::{LiveSnapshots, RowVersion, Walks, within};
 use crate::storage::{
     HISTORIES, Read as _, ReadPoint, Rows, Version, decode_key, decode_row, history_key, revision_of,
     split_history_key, version,
@@ -78,8 +79,9 @@ impl Checker<'_> {
         Ok(())
     }
 
-    /// Checks that each deadlist entry names a dead row, under the newest snapshot that sees it, or a filled region.
-    pub(super) fn deadlist(&mut self) -> Result<()> {
+    /// Checks that each deadlist entry names a dead row, which no newer snapshot keeps, or a filled region.
+    pub(super) fn deadlist(&mut self, live: &LiveSnapshots) -> Result<()> {
+        let mut walks = Walks::default();
         for row in self.rows.all::<Deadlist>() {
             let (key, _) = row?;
             let bytes = key.encode();
@@ -97,8 +99,16 @@ impl Checker<'_> {
             self.expect(death.is_some(), Family::Deadlist, &bytes, "entry does not name a dead row");
             let outlived = death.is_none_or(|death| key.snapshot.0 < death.0);
             self.expect(outlived, Family::Deadlist, &bytes, "row died before the snapshot was taken");
-            let next = self.live.get(self.live.partition_point(|live| *live <= key.snapshot)).copied();
-            if let Some(next) = next.filter(|next| death.is_some_and(|death| next.0 < death.0)) {
+            let lifetime = Revision(key.snapshot.0).next()..death.unwrap_or_default();
+            let newer = if HISTORIES.contains(&key.family) {
+                let row = RowVersion { family: key.family, key: &key.key, lifetime };
+                Some(live.keepers(self.rows, &mut walks, &row)?)
+                    .filter(|found| found.is_exact)
+                    .and_then(|found| found.newest())
+            } else {
+                within(live.all(), &lifetime).last().copied()
+            };
+            if let Some(next) = newer {
                 self.report(Family::Deadlist, &bytes, format!("row is also visible in newer snapshot {next}"));
             }
             // A dangling entry is already reported and must not cancel out another row.

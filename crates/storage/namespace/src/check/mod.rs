@@ -86,7 +86,8 @@ pub fn fsck(rows: &dyn Rows, cancelled: &AtomicBool) -> Result<CheckReport> {
 }
 
 fn run(checker: &mut Checker<'_>) -> Result<()> {
-    checker.live = crate::snapshot::live_ids(checker.rows)?;
+    let snapshots = crate::snapshot::SnapshotTable::of(checker.rows)?;
+    checker.live = snapshots.live.all().to_vec();
     checker.progress = meta::progress(checker.rows)?;
     checker.inodes()?;
     checker.accounts()?;
@@ -102,7 +103,7 @@ fn run(checker: &mut Checker<'_>) -> Result<()> {
     checker.history::<Links>(|key| key.lin, |_| None)?;
     checker.history::<Extents>(|key| key.content.lin, extents::validate)?;
     checker.history::<Xattrs>(|key| key.lin, |_| None)?;
-    checker.deadlist()?;
+    checker.deadlist(&snapshots.live)?;
     checker.blocks()?;
     checker.references()?;
     checker.freed()?;

@@ -69,7 +69,7 @@ pub fn clone_extent(tx: &mut Transaction<'_>, clone: &CloneRange) -> Result<(), 
 }
 
 pub(super) fn point(tx: &Transaction<'_>, snapshot: Option<SnapshotId>) -> Result<ReadPoint, Failure> {
-    snapshot.map_or(Ok(ReadPoint::Head), |id| Ok(ReadPoint::At(snapshot::live(tx, id)?.revision)))
+    snapshot.map_or(Ok(ReadPoint::Head), |id| Ok(ReadPoint::of(&snapshot::live(tx, id)?)))
 }
 
 /// Validates and returns the source and target ranges.

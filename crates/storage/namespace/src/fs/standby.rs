@@ -21,7 +21,9 @@ use crate::{record, snapshot};
 
 pub fn perform(tx: &mut Transaction<'_>, step: &StandbyStep) -> Result<Outcome, Failure> {
     match step {
-        StandbyStep::Snapshot { name } => return snapshot::take_as_it_is(tx, name, None).map(Outcome::Snapshot),
+        StandbyStep::Snapshot { name } => {
+            return snapshot::take_as_it_is(tx, name, snapshot::Origin::default()).map(Outcome::Snapshot);
+        }
         StandbyStep::Rename { parent, from, to } => match tx.entry(&entry_key(*parent, from))? {
             Some(entry) => move_entry(tx, entry.lin, (*parent, from), (*parent, to)),
             None => Ok(()),

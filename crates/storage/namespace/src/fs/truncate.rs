@@ -54,7 +54,7 @@ impl Truncations {
     pub fn hides(&self, point: ReadPoint, offset: u64, birth: Revision) -> bool {
         self.death(offset, birth).is_some_and(|death| match point {
             ReadPoint::Head => true,
-            ReadPoint::At(at) => death <= at,
+            ReadPoint::At { revision, .. } => death <= revision,
         })
     }
 }
@@ -210,7 +210,7 @@ mod tests {
     fn extent_is_visible_before_its_truncation() {
         let truncations = Truncations(vec![(Revision(10), 100)]);
         assert!(truncations.hides(ReadPoint::Head, 100, Revision(9)));
-        assert!(truncations.hides(ReadPoint::At(Revision(10)), 100, Revision(9)));
-        assert!(!truncations.hides(ReadPoint::At(Revision(9)), 100, Revision(9)));
+        assert!(truncations.hides(ReadPoint::at(Revision(10)), 100, Revision(9)));
+        assert!(!truncations.hides(ReadPoint::at(Revision(9)), 100, Revision(9)));
     }
 }

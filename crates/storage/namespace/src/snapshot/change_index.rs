@@ -52,7 +52,7 @@ impl Transaction<'_> {
             after.session = self.caller;
             after.uid = self.caller_uid;
         }
-        let snapshots = self.live_snapshots()?;
+        let snapshots = self.live_snapshots()?.all();
         let moves = snapshots.last().is_some_and(|newest| newest.0 >= row.0);
         if !moves {
             if after != before {

@@ -40,12 +40,13 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    /// Returns the newest snapshot, if it sees `content` and `end` is beyond the first region.
+    /// Returns the newest snapshot of the cluster, if it sees `content` and `end` is beyond the first region.
     fn snapshot_of(&mut self, content: ContentKey, end: u64) -> Result<Option<SnapshotId>> {
         if end <= REGION_LENGTH {
             return Ok(None);
         }
-        Ok(self.newest_snapshot()?.filter(|newest| content.since.0 <= newest.0))
+        // Only those are the bases of backups.
+        Ok(self.live_snapshots()?.of_cluster().last().copied().filter(|newest| content.since.0 <= newest.0))
     }
 
     /// Returns whether the extents that the operation has dropped cover a range. Nested ones can make it miss that.

@@ -29,7 +29,7 @@ impl Transaction<'_> {
             let (_, birth) = split_history_key::<Inodes>(&key)?;
             let mut earlier: Version<Inodes> = decode_row(Inodes::HISTORY, &key, &value)?;
             // A change of an ACL ends the inode's version too, so a snapshot that keeps the version keeps the ACLs of its birth.
-            let differs = self.permissions_at(ReadPoint::At(birth), *lin, &earlier.row)? != last;
+            let differs = self.permissions_at(ReadPoint::at(birth), *lin, &earlier.row)? != last;
             let recorded = differs.then(|| Box::new(last.clone()));
             if recorded != earlier.row.final_permissions {
                 earlier.row.final_permissions = recorded;

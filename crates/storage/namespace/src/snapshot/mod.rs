@@ -1,7 +1,7 @@
 //! Snapshots, their pins, and the change index used to diff them.
 //!
-//! A snapshot is a single row that names a revision, so taking one is O(1). A row that dies while a snapshot sees it
-//! moves to the [history](crate::storage::history) and onto the deadlist of the newest such snapshot. Deleting a
+//! A snapshot is a single row that names a revision, so taking one is O(1). A row that dies while a snapshot
+//! [keeps](crate::storage::keepers) it moves to the [history](crate::storage::history) and onto the deadlist of the newest such snapshot. Deleting a
 //! snapshot marks it as deleting; its deadlist is then processed in bounded steps
 //! (docs/protocols/storage-data.md#deadlists).
 
@@ -11,15 +11,17 @@ mod change_index;
 pub mod filled;
 mod final_permissions;
 pub mod pins;
+mod root;
 mod table;
 
 use std::time::Duration;
 
 use types::{
     ClusterRole, OperationError, Outcome, Quantity, RecordKind, Revision, ScheduleId, Snapshot, SnapshotId,
-    SnapshotState, Timestamp, UseKind,
+    SnapshotRoot, SnapshotState, Timestamp, UseKind,
 };
 
+pub use self::root::resolve_root;
 pub use self::table::SnapshotTable;
 use crate::error::{Failure, Result, in_use, no_record, out_of_range, record_exists};
 use crate::fs::standby;
@@ -29,14 +31,13 @@ use crate::schema::rows::{Present, SnapshotRow};
 use crate::schema::tables::{Deadlist, Names, Snapshots};
 use crate::schema::time::StateTime;
 use crate::schema::validate::check_record_name;
-use crate::storage::{Read as _, Rows, Transaction, history_key};
+use crate::storage::keepers::{RowVersion, within};
+use crate::storage::{HISTORIES, Read as _, Rows as _, Transaction, history_key};
 
 /// Maximum deadlist entries processed per operation.
 const DROP_ROWS_MAX: u32 = 10_000;
 /// Maximum live snapshots; their ids are kept in memory during apply.
 const SNAPSHOTS_MAX: usize = 10_000;
-/// Schedules stop earlier, so that one without retention cannot prevent backups.
-const SCHEDULED_SNAPSHOTS_MAX: usize = 9_000;
 
 /// Marks a snapshot as deleting, unless it is locked or a job or session uses it. Policies give it up as their base.
 pub fn delete(tx: &mut Transaction<'_>, id: SnapshotId) -> Result<Outcome, Failure> {
@@ -76,7 +77,7 @@ pub fn lock(tx: &mut Transaction<'_>, id: SnapshotId, period: Duration) -> Resul
     Ok(())
 }
 
-/// Processes part of a dying snapshot's deadlist. Rows that an older snapshot sees move to its list; the rest are
+/// Processes part of a dying snapshot's deadlist. Rows that an older snapshot keeps move to its list; the rest are
 /// deleted.
 pub fn drop_step(tx: &mut Transaction<'_>, id: SnapshotId, rows_max: u32) -> Result<Outcome, Failure> {
     let Some(row) = tx.row::<Snapshots>(&id)? else { return Ok(Outcome::Remaining(0)) };
@@ -86,10 +87,9 @@ pub fn drop_step(tx: &mut Transaction<'_>, id: SnapshotId, rows_max: u32) -> Res
     let limit = rows_max.clamp(1, DROP_ROWS_MAX) as usize;
     let dead = tx.rows_of::<Deadlist>(id).map(|row| row.map(|(key, _)| key));
     let dead: Vec<_> = dead.take(limit).collect::<Result<_, _>>()?;
-    let older = tx.live_snapshots()?.iter().rev().find(|live| **live < id).copied();
     let mut left = limit;
     for key in dead {
-        let weight = drop_row(tx, key, older)?;
+        let weight = drop_row(tx, key)?;
         tx.budget.charge(weight);
         left = left.saturating_sub(weight);
         if left == 0 {
@@ -101,9 +101,9 @@ pub fn drop_step(tx: &mut Transaction<'_>, id: SnapshotId, rows_max: u32) -> Res
 }
 
 /// Deletes or moves one deadlist row and returns its weight.
-fn drop_row(tx: &mut Transaction<'_>, key: DeadKey, older: Option<SnapshotId>) -> Result<usize> {
+fn drop_row(tx: &mut Transaction<'_>, key: DeadKey) -> Result<usize> {
     tx.delete::<Deadlist>(&key);
-    if let Some(snapshot) = older.filter(|older| key.birth.0 <= older.0) {
+    if let Some(snapshot) = older_keeper(tx, &key)? {
         tx.put::<Deadlist>(&DeadKey { snapshot, ..key }, &Present);
         return Ok(1);
     }
@@ -126,9 +126,22 @@ fn drop_row(tx: &mut Transaction<'_>, key: DeadKey, older: Option<SnapshotId>) -
     Ok(weight)
 }
 
-/// Returns the record of a new snapshot, whose id is its revision.
+/// Returns the snapshot to whose deadlist an entry moves.
+fn older_keeper(tx: &mut Transaction<'_>, dead: &DeadKey) -> Result<Option<SnapshotId>> {
+    let lifetime = dead.birth..Revision(dead.snapshot.0);
+    if HISTORIES.contains(&dead.family) {
+        return tx.newest_keeper(&RowVersion { family: dead.family, key: &dead.key, lifetime });
+    }
+    // Only backups read the filled regions. A tombstone has no links any more that could tell who needs it.
+    let live = tx.live_snapshots()?;
+    let candidates = if dead.family == Family::Extent { live.of_cluster() } else { live.all() };
+    Ok(within(candidates, &lifetime).last().copied())
+}
+
+/// Returns the record of a new snapshot of the cluster, whose id is its revision.
 pub const fn new_record(id: SnapshotId, name: String, created: Timestamp) -> Snapshot {
-    Snapshot { id, name, revision: Revision(id.0), created, state: SnapshotState::Live, pins: 0, locked_until: None }
+    let state = SnapshotState::Live;
+    Snapshot { id, name, revision: Revision(id.0), created, state, pins: 0, locked_until: None, root: None }
 }
 
 /// Returns `name`, with the revision appended if it is in use, so that a user's snapshot cannot block an automatic one.
@@ -139,27 +152,35 @@ pub fn unused_name(tx: &Transaction<'_>, name: &str) -> Result<String> {
     })
 }
 
-/// Takes a snapshot, on behalf of a snapshot schedule if one is given. Fails on a standby that is between two recovery points.
-pub fn take(tx: &mut Transaction<'_>, name: &str, schedule: Option<ScheduleId>) -> Result<Snapshot, Failure> {
+/// What a new snapshot covers, and who takes it. The default is a snapshot of the cluster that no schedule takes.
+#[derive(Default)]
+pub struct Origin {
+    pub root: Option<Box<SnapshotRoot>>,
+    pub schedule: Option<ScheduleId>,
+}
+
+/// Takes a snapshot. Fails on a standby that is between two recovery points.
+pub fn take(tx: &mut Transaction<'_>, name: &str, origin: Origin) -> Result<Snapshot, Failure> {
     if matches!(standby::role(tx)?, Some(ClusterRole::Standby { is_settled: false, .. })) {
         return Err(in_use(RecordKind::File, "/", UseKind::Following).into());
     }
-    take_as_it_is(tx, name, schedule)
+    take_as_it_is(tx, name, origin)
 }
 
 /// Like [`take`], whatever the head holds.
-pub fn take_as_it_is(tx: &mut Transaction<'_>, name: &str, schedule: Option<ScheduleId>) -> Result<Snapshot, Failure> {
+pub fn take_as_it_is(tx: &mut Transaction<'_>, name: &str, origin: Origin) -> Result<Snapshot, Failure> {
+    let Origin { root, schedule } = origin;
     check_record_name(name)?;
     let key = Named::Snapshot.key(name);
     if tx.row::<Names>(&key)?.is_some() {
         return Err(record_exists(RecordKind::Snapshot, name).into());
     }
-    let live = tx.live_snapshots()?.len();
-    let limit = if schedule.is_some() { SCHEDULED_SNAPSHOTS_MAX } else { SNAPSHOTS_MAX };
+    let live = tx.live_snapshots()?.all().len();
+    let limit = if schedule.is_some() { Snapshot::SCHEDULED_MAX } else { SNAPSHOTS_MAX };
     if live >= limit {
         return Err(out_of_range(Quantity::Snapshots, live + 1, limit).into());
     }
-    let snapshot = new_record(SnapshotId(tx.revision().0), name.to_owned(), tx.now());
+    let snapshot = Snapshot { root, ..new_record(SnapshotId(tx.revision().0), name.to_owned(), tx.now()) };
     tx.put::<Names>(&key, &snapshot.id.0);
     let (date, is_time_uncertain) = tx.progress.time.date(tx.leader_clock);
     let circumstances =
@@ -242,11 +263,6 @@ fn modify(tx: &mut Transaction<'_>, id: SnapshotId, change: impl FnOnce(&mut Sna
     Ok(())
 }
 
-/// Reads the live snapshots, oldest first (at most 10,000).
-pub fn live_ids(rows: &dyn Rows) -> Result<Vec<SnapshotId>> {
-    Ok(SnapshotTable::of(rows)?.live.clone())
-}
-
 fn existing(tx: &Transaction<'_>, id: SnapshotId) -> Result<SnapshotRow, Failure> {
     Ok(tx.row::<Snapshots>(&id)?.ok_or_else(|| no_record(RecordKind::Snapshot, id))?)
 }
@@ -289,7 +305,7 @@ mod tests {
             index += 1;
             apply(&store, index, Request { key: None, author: None, operation: Operation::Change(change) }).0
         };
-        let take = |name: &str| Change::CreateSnapshot { name: name.to_owned() };
+        let take = |name: &str| Change::cluster_snapshot(name);
         let Ok(Outcome::Snapshot(last)) = run(take("last")) else { panic!("no snapshot") };
         let result = run(take("one more"));
         assert!(matches!(result, Err(OperationError::OutOfRange { limit: 10_000, .. })), "{result:?}");

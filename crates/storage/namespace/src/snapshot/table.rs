@@ -3,18 +3,19 @@
 
 use std::sync::Arc;
 
-use types::{Snapshot, SnapshotId, SnapshotState};
+use types::{Snapshot, SnapshotId};
 
 use crate::error::Result;
 use crate::schema::rows::SnapshotRow;
 use crate::schema::tables::Snapshots;
+use crate::storage::keepers::LiveSnapshots;
 use crate::storage::{Read as _, Rows};
 
 /// Each list starts with the oldest snapshot.
 pub struct SnapshotTable {
     /// Includes those that are being deleted.
     pub rows: Vec<SnapshotRow>,
-    pub live: Vec<SnapshotId>,
+    pub live: LiveSnapshots,
     /// Those that clients may read.
     pub visible: Arc<[Snapshot]>,
 }
@@ -25,11 +26,17 @@ impl SnapshotTable {
         rows.snapshot_cache().map_or_else(read, |cache| cache.get("", read))
     }
 
+    /// Returns a snapshot, even while it is being deleted.
+    pub fn get(&self, id: SnapshotId) -> Option<&Snapshot> {
+        let index = self.rows.binary_search_by_key(&id, |row| row.snapshot.id).ok()?;
+        self.rows.get(index).map(|row| &row.snapshot)
+    }
+
     fn read(rows: &dyn Rows) -> Result<Self> {
         let rows = rows.all::<Snapshots>().map(|row| row.map(|(_, row)| row)).collect::<Result<Vec<_>>>()?;
         let snapshots = || rows.iter().map(|row| &row.snapshot);
-        let live = snapshots().filter(|snapshot| snapshot.state == SnapshotState::Live);
-        let live = live.map(|snapshot| snapshot.id).collect();
+        let mut live = LiveSnapshots::default();
+        snapshots().for_each(|snapshot| live.update(snapshot));
         let visible = snapshots().filter(|snapshot| snapshot.is_visible()).cloned().collect();
         Ok(Self { rows, live, visible })
     }

@@ -10,7 +10,7 @@ use std::cmp::Ordering;
 use std::iter::{self, Peekable};
 use std::marker::PhantomData;
 
-use types::Revision;
+use types::{Lin, Revision, Snapshot};
 
 use crate::error::{Result, StoreError};
 use crate::schema::family::Family;
@@ -32,8 +32,41 @@ const VERSIONS_SCANNED_MAX: usize = 16;
 pub enum ReadPoint {
     /// The current state.
     Head,
-    /// The state at this revision, which must be that of a live snapshot.
-    At(Revision),
+    /// The state at the revision of a live snapshot.
+    At {
+        revision: Revision,
+        /// The directory that may be read, unless that is the whole file system. Outside it, any row may be missing. The
+        /// functions of this module ignore it, and those of [`tree`](super::tree) enforce it.
+        root: Option<Lin>,
+    },
+}
+
+impl ReadPoint {
+    /// Returns the point that reads what a snapshot covers.
+    pub fn of(snapshot: &Snapshot) -> Self {
+        Self::At { revision: snapshot.revision, root: snapshot.root.as_ref().map(|root| root.lin) }
+    }
+
+    /// Returns the point that reads every row which is still stored for a revision.
+    pub const fn at(revision: Revision) -> Self {
+        Self::At { revision, root: None }
+    }
+
+    /// Returns the directory to which reads are confined, if any.
+    pub const fn root(self) -> Option<Lin> {
+        match self {
+            Self::Head => None,
+            Self::At { root, .. } => root,
+        }
+    }
+
+    /// Returns the same point without its confinement, for rows that are known to be kept.
+    pub const fn unconfined(self) -> Self {
+        match self {
+            Self::Head => Self::Head,
+            Self::At { revision, .. } => Self::at(revision),
+        }
+    }
 }
 
 /// A row with its birth revision.
@@ -50,7 +83,7 @@ type Keyed<T> = Result<KeyAndVersion<T>>;
 pub fn version<T: Versioned>(rows: &dyn Rows, point: ReadPoint, key: &T::Key) -> Result<Option<Version<T>>> {
     let key = key.encode();
     let head = rows.get_with(T::FAMILY, &key, |value| decode_row::<Version<T>>(T::FAMILY, &key, value))?.transpose()?;
-    let ReadPoint::At(at) = point else { return Ok(head) };
+    let ReadPoint::At { revision: at, .. } = point else { return Ok(head) };
     if let Some(head) = head.filter(|head| head.revision <= at) {
         return Ok(Some(head));
     }
@@ -86,7 +119,7 @@ pub fn scan_versions<'a, T: Versioned + 'a>(
     direction: Direction,
 ) -> Box<dyn Iterator<Item = Scanned<T>> + 'a> {
     let head = rows.walk(T::FAMILY, range.clone(), direction).map(move |pair| head_version::<T>(pair, point));
-    let ReadPoint::At(at) = point else { return Box::new(head.map(keyed::<T>)) };
+    let ReadPoint::At { revision: at, .. } = point else { return Box::new(head.map(keyed::<T>)) };
     let old = OldVersions::<T>::new(rows, at, range, direction);
     Box::new(Merge { head: head.peekable(), old: old.peekable(), direction }.map(keyed::<T>))
 }
@@ -169,7 +202,7 @@ fn head_version<T: Versioned>(pair: Result<Pair>, point: ReadPoint) -> Stored<T>
     let version: Version<T> = decode_row(T::FAMILY, &key, &value)?;
     let is_visible = match point {
         ReadPoint::Head => true,
-        ReadPoint::At(at) => version.revision <= at,
+        ReadPoint::At { revision, .. } => version.revision <= revision,
     };
     Ok((key, is_visible.then_some(version)))
 }
@@ -246,7 +279,7 @@ mod tests {
         for mode in 1..=100 {
             let changes = AttributeChanges { mode: Some(mode), ..AttributeChanges::default() };
             change(Change::SetAttributes { lin: Lin::ROOT, changes });
-            match change(Change::CreateSnapshot { name: mode.to_string() }) {
+            match change(Change::cluster_snapshot(mode.to_string())) {
                 Outcome::Snapshot(taken) => snapshots.push((taken.id, mode)),
                 other => panic!("{other:?}"),
             }

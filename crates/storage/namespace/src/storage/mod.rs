@@ -16,6 +16,7 @@ pub mod genesis;
 pub mod hasher;
 pub mod history;
 pub mod inode;
+pub mod keepers;
 pub mod meta;
 pub mod overlay;
 pub mod read;

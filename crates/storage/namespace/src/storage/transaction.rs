@@ -14,13 +14,14 @@ use crate::schema::rows::{
     self, AccountUsage, LastConsistencyCheck, LastIds, LeaseCounts, Present, ProgressRow, QuotaCounts, Stamped, Usage,
     encode, revision_and_rest, with_revision,
 };
-use crate::schema::tables::{Deadlist, Table, Versioned};
+use crate::schema::tables::{Deadlist, Snapshots, Table, Versioned};
 use crate::storage::budget::{Budget, ROWS_MAX};
 use crate::storage::cache::RowCache;
 use crate::storage::database::{Database, Direction, Pairs, Rows};
 use crate::storage::event_cache::EventCache;
 use crate::storage::hasher::RowHasher;
 use crate::storage::history::history_key;
+use crate::storage::keepers::{LiveSnapshots, RowVersion, Walks, within};
 use crate::storage::meta::{CONSISTENCY_CHECK_KEY, PROGRESS_KEY};
 use crate::storage::overlay::Overlay;
 use crate::storage::read::{Read as _, count};
@@ -37,8 +38,8 @@ const SKIPPED_REVISION_MAX: u64 = 1 << 55;
 #[derive(Debug, Default)]
 pub struct ApplyState {
     pub progress: ProgressRow,
-    /// The live snapshots, oldest first, if loaded.
-    pub snapshots: Option<Vec<SnapshotId>>,
+    /// The live snapshots, if loaded.
+    pub snapshots: Option<LiveSnapshots>,
     /// The number of sessions, if counted.
     pub sessions: Option<u64>,
     pub cache: RowCache,
@@ -68,8 +69,10 @@ pub struct Transaction<'a> {
     pub leader_clock: Timestamp,
     /// Counters at the start of the operation, for rollback.
     before: Counts,
-    /// The live snapshots, oldest first, if loaded.
-    snapshots: Option<Vec<SnapshotId>>,
+    /// The live snapshots, if loaded.
+    snapshots: Option<LiveSnapshots>,
+    /// Where the inodes that this entry has changed were in directory snapshots.
+    walks: Walks,
     /// Whether the operation wrote a snapshot row.
     changes_snapshots: bool,
     /// The number of sessions at the start of the operation, if counted.
@@ -133,6 +136,7 @@ impl<'a> Transaction<'a> {
             leader_clock: Timestamp::default(),
             before,
             snapshots,
+            walks: Walks::default(),
             changes_snapshots: false,
             sessions,
             opened_sessions: 0,
@@ -233,6 +237,7 @@ impl<'a> Transaction<'a> {
         self.before.restore(&mut self.progress);
         if std::mem::take(&mut self.changes_snapshots) {
             self.snapshots = None;
+            self.walks = Walks::default();
         }
         self.several_pools = None;
         self.opened_sessions = 0;
@@ -251,6 +256,7 @@ impl<'a> Transaction<'a> {
         self.progress.digest = *blake3::hash(&chained).as_bytes();
         self.set_budget(Budget::default());
         self.parents.clear();
+        self.walks = Walks::default();
     }
 
     /// Returns the state for the next batch and the writes of this one. The `meta` rows are added here and excluded
@@ -336,10 +342,10 @@ impl<'a> Transaction<'a> {
         Ok(retired)
     }
 
-    /// Copies a head row to the history if the newest snapshot before `death` sees it, and adds it to that snapshot's
-    /// deadlist (docs/protocols/storage-data.md#deadlists). The row's body is not decoded.
+    /// Copies a head row to the history if a snapshot from before `death` keeps it, and adds it to the deadlist of the newest
+    /// one (docs/protocols/storage-data.md#deadlists). The row's body is not decoded.
     fn retire<T: Versioned>(&mut self, key: &[u8], death: Revision) -> Result<Retired> {
-        let newest = self.live_snapshots()?.iter().rev().find(|snapshot| snapshot.0 < death.0).copied();
+        let newest = within(self.live_snapshots()?.all(), &(Revision(0)..death)).last().copied();
         let Some(newest) = newest else { return Ok(Retired::Gone) };
         let seen = self.overlay.get_with(T::FAMILY, key, |value| {
             let (birth, row) = revision_and_rest(value)?;
@@ -347,21 +353,28 @@ impl<'a> Transaction<'a> {
         })?;
         let corrupt = |reason: String| StoreError::corrupt(T::FAMILY.name(), key, reason);
         let Some((birth, old)) = seen.transpose().map_err(corrupt)?.flatten() else { return Ok(Retired::Gone) };
+        let keeper = self.newest_keeper(&RowVersion { family: T::HISTORY, key, lifetime: birth..death })?;
+        let Some(snapshot) = keeper else { return Ok(Retired::Gone) };
         self.write(T::HISTORY, history_key(key, birth), Some(old));
-        self.put::<Deadlist>(&DeadKey { snapshot: newest, family: T::HISTORY, key: key.to_vec(), birth }, &Present);
+        self.put::<Deadlist>(&DeadKey { snapshot, family: T::HISTORY, key: key.to_vec(), birth }, &Present);
         Ok(Retired::Kept)
     }
 
-    pub fn newest_snapshot(&mut self) -> Result<Option<SnapshotId>> {
-        Ok(self.live_snapshots()?.last().copied())
+    /// Returns the newest live snapshot that keeps a version of a row, and charges the search to the budget.
+    pub fn newest_keeper(&mut self, row: &RowVersion<'_>) -> Result<Option<SnapshotId>> {
+        let live = loaded(&mut self.snapshots, &self.overlay)?;
+        let keeper = live.newest_keeper(&self.overlay, &mut self.walks, row);
+        self.budget.charge(std::mem::take(&mut self.walks.cost));
+        keeper
     }
 
-    /// Returns the live snapshots, oldest first.
-    pub fn live_snapshots(&mut self) -> Result<&[SnapshotId]> {
-        if self.snapshots.is_none() {
-            self.snapshots = Some(crate::snapshot::live_ids(&self.overlay)?);
-        }
-        Ok(self.snapshots.as_deref().unwrap_or_default())
+    /// Returns the newest live snapshot, whatever it covers.
+    pub fn newest_snapshot(&mut self) -> Result<Option<SnapshotId>> {
+        Ok(self.live_snapshots()?.all().last().copied())
+    }
+
+    pub fn live_snapshots(&mut self) -> Result<&LiveSnapshots> {
+        loaded(&mut self.snapshots, &self.overlay)
     }
 
     /// Returns the number of sessions. Must be called before the operation opens or closes one.
@@ -376,6 +389,7 @@ impl<'a> Transaction<'a> {
     fn write(&mut self, family: Family, key: Vec<u8>, value: Option<Vec<u8>>) {
         if family == Family::Snapshot {
             self.snapshots = self.snapshots.take().and_then(|live| with_snapshot_row(live, &key, value.as_deref()));
+            self.walks = Walks::default();
             self.changes_snapshots = true;
         }
         if family == Family::Pool {
@@ -386,16 +400,23 @@ impl<'a> Transaction<'a> {
     }
 }
 
-/// Returns the live snapshots after a write to the row of one. Returns `None` if they must be read again.
-fn with_snapshot_row(mut live: Vec<SnapshotId>, key: &[u8], value: Option<&[u8]>) -> Option<Vec<SnapshotId>> {
-    let id = SnapshotId::decode(key)?;
-    let row = value.map(rows::decode::<rows::SnapshotRow>).transpose().ok()?;
-    let is_live = row.is_some_and(|row| row.snapshot.state == types::SnapshotState::Live);
-    match live.binary_search(&id) {
-        Ok(index) if !is_live => _ = live.remove(index),
-        Err(index) if is_live => live.insert(index, id),
-        Ok(_) | Err(_) => {}
+fn loaded<'a>(snapshots: &'a mut Option<LiveSnapshots>, rows: &dyn Rows) -> Result<&'a LiveSnapshots> {
+    if let Some(live) = snapshots {
+        return Ok(live);
     }
+    let mut live = LiveSnapshots::default();
+    for row in rows.all::<Snapshots>() {
+        live.update(&row?.1.snapshot);
+    }
+    Ok(snapshots.insert(live))
+}
+
+/// Returns the live snapshots after a write to the row of one. Returns `None` if they must be read again.
+fn with_snapshot_row(mut live: LiveSnapshots, key: &[u8], value: Option<&[u8]>) -> Option<LiveSnapshots> {
+    let Some(value) = value else {
+        return live.all().binary_search(&SnapshotId::decode(key)?).is_err().then_some(live);
+    };
+    live.update(&rows::decode::<rows::SnapshotRow>(value).ok()?.snapshot);
     Some(live)
 }
 
@@ -495,13 +516,13 @@ mod tests {
         };
         let changes = AttributeChanges { mode: Some(0o700), ..AttributeChanges::default() };
         let set = |lin| Change::SetAttributes { lin, changes: changes.clone() };
-        change(Change::CreateSnapshot { name: "first".into() }).0.unwrap();
+        change(Change::cluster_snapshot("first")).0.unwrap();
         change(set(Lin::ROOT)).0.unwrap();
         set_perf_stats(PerfStatsLevel::EnableCount);
         let missing = Lin(99);
         assert_eq!(change(set(missing)), (Err(OperationError::NoInode { lin: missing }), 0));
         assert_eq!(change(set(Lin::ROOT)).1, 0, "a rejection must not invalidate the cache");
-        let (taken, _) = change(Change::CreateSnapshot { name: "second".into() });
+        let (taken, _) = change(Change::cluster_snapshot("second"));
         assert!(matches!(taken, Ok(Outcome::Snapshot(_))), "{taken:?}");
         change(set(Lin::ROOT)).0.unwrap();
         set_perf_stats(PerfStatsLevel::Disable);

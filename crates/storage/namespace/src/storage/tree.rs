@@ -1,11 +1,16 @@
 //! Directory tree and extent lookups shared by views and operations.
+//!
+//! Outside its root, a directory snapshot has whichever rows others happen to keep: an inode without its extents would read as
+//! zeros. So [`inode`] and [`links`], which every other read starts from, return nothing from there.
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use types::{BLOCK_LENGTH_MAX, FileKind, Lin, Name, OperationError};
 
-use crate::error::{Failure, Result};
+use crate::error::{Failure, Result, unless_rejected};
 use crate::schema::keys::{EntryKey, ExtentKey, Key as _, KeyRange, LinkKey, XattrKey};
-use crate::schema::rows::{EntryRow, InodeRow, end_of, xattr_length};
+use crate::schema::rows::{EntryRow, InodeRow, Stamped, end_of, xattr_length};
 use crate::schema::tables::{Entries, Extents, Inodes, Links, Xattrs};
 use crate::storage::database::{Direction, Rows};
 use crate::storage::history::{
@@ -13,11 +18,68 @@ use crate::storage::history::{
 };
 
 /// Maximum path length in bytes (Linux `PATH_MAX`).
-const PATH_LENGTH_MAX: usize = 4096;
+pub const PATH_LENGTH_MAX: usize = 4096;
+/// The most directories that one search for a path visits. Renames can nest directories without limit, and a change is
+/// checked while it holds up all others.
+pub const DIRECTORIES_MAX: usize = 8192;
 
-/// Loads an inode, or fails if it does not exist.
+/// Loads an inode, or fails if it does not exist. A directory snapshot has the inodes that it covers, and its root's ancestors.
 pub fn inode(rows: &dyn Rows, point: ReadPoint, lin: Lin) -> Result<Version<Inodes>, Failure> {
-    Ok(version::<Inodes>(rows, point, &lin)?.ok_or(OperationError::NoInode { lin })?)
+    match version::<Inodes>(rows, point, &lin)? {
+        Some(inode) if is_covered(rows, point, lin)? || is_above_root(rows, point, lin)? => Ok(inode),
+        _ => Err(OperationError::NoInode { lin }.into()),
+    }
+}
+
+/// Returns whether an inode is the root of a directory snapshot or has a path to it. Any other point covers everything.
+pub fn is_covered(rows: &dyn Rows, point: ReadPoint, lin: Lin) -> Result<bool, Failure> {
+    let Some(root) = point.root().filter(|root| *root != lin) else { return Ok(true) };
+    let mut subtree = Subtree::new(rows, point, root);
+    for link in stored_links(rows, point, lin) {
+        if subtree.has_directory(link?.0)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Returns whether an inode is one of the directories above the root of a directory snapshot.
+pub fn is_above_root(rows: &dyn Rows, point: ReadPoint, lin: Lin) -> Result<bool, Failure> {
+    point
+        .root()
+        .filter(|root| *root != lin)
+        .map_or(Ok(false), |root| Subtree::new(rows, point, lin).has_directory(root))
+}
+
+/// Tells which directories are at or below one. It visits each directory once.
+///
+/// The answer holds in a directory snapshot too. That keeps every link on a path to its root, so a walk that meets a missing link is
+/// outside.
+struct Subtree<'a> {
+    rows: &'a dyn Rows,
+    point: ReadPoint,
+    known: BTreeMap<Lin, bool>,
+}
+
+impl<'a> Subtree<'a> {
+    fn new(rows: &'a dyn Rows, point: ReadPoint, top: Lin) -> Self {
+        Self { rows, point, known: BTreeMap::from([(top, true)]) }
+    }
+
+    fn has_directory(&mut self, lin: Lin) -> Result<bool, Failure> {
+        let mut walked = Vec::new();
+        let mut next = Some(lin);
+        while let Some(directory) = next.filter(|directory| !self.known.contains_key(directory)) {
+            if self.known.len() + walked.len() > DIRECTORIES_MAX {
+                return Err(OperationError::TooDeep { lin, limit: DIRECTORIES_MAX as u64 }.into());
+            }
+            walked.push(directory);
+            next = parent_of_directory(self.rows, self.point, directory)?;
+        }
+        let is_inside = next.is_some_and(|directory| self.known.get(&directory) == Some(&true));
+        self.known.extend(walked.into_iter().map(|directory| (directory, is_inside)));
+        Ok(is_inside)
+    }
 }
 
 /// Loads an inode that must be a directory.
@@ -42,8 +104,23 @@ pub fn existing_entry(rows: &dyn Rows, point: ReadPoint, key: &EntryKey) -> Resu
     Ok(entry(rows, point, key)?.ok_or_else(missing)?)
 }
 
-/// Iterates over an inode's links as (parent, name), ordered by parent.
+/// Iterates over an inode's links as (parent, name), ordered by parent. In a directory snapshot, the inode must be one that
+/// [`inode`] returns, and its links from outside are left out.
 pub fn links(rows: &dyn Rows, point: ReadPoint, lin: Lin) -> impl Iterator<Item = Result<(Lin, Name)>> {
+    let mut stored = stored_links(rows, point, lin).peekable();
+    let first = stored.next();
+    // The only link of such an inode is on its path.
+    let mut subtree = point.root().filter(|_| stored.peek().is_some()).map(|root| Subtree::new(rows, point, root));
+    first.into_iter().chain(stored).filter_map(move |link| {
+        let (Ok((parent, _)), Some(subtree)) = (&link, &mut subtree) else { return Some(link) };
+        match unless_rejected(subtree.has_directory(*parent)) {
+            Ok(is_inside) => (is_inside == Some(true)).then_some(link),
+            Err(error) => Some(Err(error)),
+        }
+    })
+}
+
+fn stored_links(rows: &dyn Rows, point: ReadPoint, lin: Lin) -> impl Iterator<Item = Result<(Lin, Name)>> {
     let range = KeyRange::of(lin);
     versions::<Links>(rows, point, range).map(|row| row.map(|(LinkKey { parent, name, .. }, _)| (parent, name)))
 }
@@ -61,26 +138,34 @@ pub fn parents(
     lin: Lin,
     has_one_link: bool,
 ) -> Result<impl Iterator<Item = Result<Lin>>> {
-    let hinted = hinted_parent(rows, point, lin, has_one_link)?;
+    let hinted = hinted_link(rows, point, lin, has_one_link)?.map(|link| link.row);
     let scanned = hinted.is_none().then(|| links(rows, point, lin)).into_iter().flatten();
     Ok(hinted.map(Ok).into_iter().chain(scanned.map(|link| link.map(|(parent, _)| parent))))
 }
 
 /// Like [`parent`], for an inode that is known to be a directory. Leaves a hint for the next call.
 pub fn parent_of_directory(rows: &dyn Rows, point: ReadPoint, lin: Lin) -> Result<Option<Lin>> {
-    if let Some(parent) = hinted_parent(rows, point, lin, true)? {
-        return Ok(Some(parent));
-    }
-    let Some((parent, name)) = links(rows, point, lin).next().transpose()? else { return Ok(None) };
-    if let Some(caches) = rows.caches() {
-        caches.links.insert(LinkKey { lin, parent, name }, FileKind::Directory);
-    }
-    Ok(Some(parent))
+    Ok(link_of_directory(rows, point, lin)?.map(|link| link.row))
 }
 
-fn hinted_parent(rows: &dyn Rows, point: ReadPoint, lin: Lin, has_one_link: bool) -> Result<Option<Lin>> {
+/// Like [`parent_of_directory`], with the revision that gave the directory its name there.
+pub fn link_of_directory(rows: &dyn Rows, point: ReadPoint, lin: Lin) -> Result<Option<Stamped<Lin>>> {
+    if let Some(link) = hinted_link(rows, point, lin, true)? {
+        return Ok(Some(link));
+    }
+    let Some((key, version)) = versions::<Links>(rows, point, KeyRange::of(lin)).next().transpose()? else {
+        return Ok(None);
+    };
+    let link = Stamped { revision: version.revision, row: key.parent };
+    if let Some(caches) = rows.caches() {
+        caches.links.insert(key, FileKind::Directory);
+    }
+    Ok(Some(link))
+}
+
+fn hinted_link(rows: &dyn Rows, point: ReadPoint, lin: Lin, has_one_link: bool) -> Result<Option<Stamped<Lin>>> {
     let Some(link) = rows.caches().and_then(|caches| caches.links.get(lin, has_one_link)) else { return Ok(None) };
-    Ok(version::<Links>(rows, point, &link)?.map(|_| link.parent))
+    Ok(version::<Links>(rows, point, &link)?.map(|version| Stamped { revision: version.revision, row: link.parent }))
 }
 
 /// Returns the path components from the root to a directory, or `None` if they exceed `PATH_MAX`.

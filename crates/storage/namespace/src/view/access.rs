@@ -18,7 +18,8 @@ use crate::storage::{Read as _, access_lists, tree};
 impl View {
     /// Returns whether an inode is the directory `root`, or has a link anywhere beneath it.
     pub fn is_beneath(&self, lin: Lin, root: Lin) -> Result<bool, Failure> {
-        is_beneath(&*self.rows, self.point, lin, root, &Cell::default())
+        let is_known = self.covers(lin)? || tree::is_above_root(&*self.rows, self.point, lin)?;
+        Ok(is_known && is_beneath(&*self.rows, self.point, lin, root, &Cell::default())?)
     }
 
     /// Checks that an inode is in the subject's export, that the subject may search the path to it, and that the mode bits

@@ -31,16 +31,16 @@ impl View {
     /// or has no extents.
     ///
     /// # Errors
-    /// Fails if a snapshot is missing or does not see the file, or if the store cannot be read.
+    /// Fails if a snapshot is missing, covers only a directory or does not see the file, or if the store cannot be read.
     pub fn changed_ranges(
         &self,
         lin: Lin,
         base: SnapshotId,
         to: SnapshotId,
     ) -> Result<Option<Vec<Range<u64>>>, Failure> {
-        let [base, to] = [self.live_snapshot(base)?.revision, self.live_snapshot(to)?.revision];
-        let before = tree::file(&*self.rows, ReadPoint::At(base), lin)?;
-        let now = tree::file(&*self.rows, ReadPoint::At(to), lin)?;
+        let [base, to] = [self.at(base)?.revision(), self.at(to)?.revision()];
+        let before = tree::file(&*self.rows, ReadPoint::at(base), lin)?;
+        let now = tree::file(&*self.rows, ReadPoint::at(to), lin)?;
         let Body::Extents(since) = now.body else { return Ok(None) };
         let content = ContentKey { lin, since };
         // Orphans reach the deadlists only when they are dropped.
@@ -56,7 +56,7 @@ impl View {
         let mut found = 0;
         for range in &ranges {
             let from = ExtentKey { content, offset: range.start };
-            for row in live_extents(&*self.rows, ReadPoint::At(to), from, range.end)? {
+            for row in live_extents(&*self.rows, ReadPoint::at(to), from, range.end)? {
                 found += i64::from(range.contains(&row?.0.offset));
             }
         }
@@ -74,7 +74,7 @@ impl View {
                     continue;
                 }
                 let key = extent_key(&dead)?;
-                let extent = version::<Extents>(&*self.rows, ReadPoint::At(base), &key)?;
+                let extent = version::<Extents>(&*self.rows, ReadPoint::at(base), &key)?;
                 let Some(extent) = extent.filter(|_| ranges.len() < EXTENTS_MAX) else { return Ok(None) };
                 ranges.push(key.offset..end_of(key.offset, &extent.row));
             }
@@ -106,7 +106,7 @@ impl View {
         let mut ranges = Vec::new();
         for offset in regions {
             let end = offset.saturating_add(REGION_LENGTH);
-            for row in live_extents(&*self.rows, ReadPoint::At(to), ExtentKey { content, offset }, end)? {
+            for row in live_extents(&*self.rows, ReadPoint::at(to), ExtentKey { content, offset }, end)? {
                 let (key, extent) = row?;
                 ranges.extend((extent.revision > base).then(|| key.offset..end_of(key.offset, &extent.row)));
             }

@@ -4,19 +4,20 @@
 //! versions. The change index supplies the candidates: all LINs whose row is newer than the base. The cost is
 //! proportional to the changes, not to the size of the tree.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use types::{Attributes, FileKind, Lin, Name, OperationError, Principal, Quantity, Revision, SessionId, SnapshotId};
 
 use super::View;
-use crate::error::{Failure, Result, StoreError};
+use crate::error::{Failure, Result, StoreError, unless_rejected};
 use crate::schema::change_flags::ChangeFlags;
 use crate::schema::keys::{ChangedKey, Key as _, KeyRange, next_key};
 use crate::schema::rows::ChangedRow;
 use crate::schema::tables::{Changes, Inodes, Links, Sessions};
 use crate::session::closed::{self, ClosedSession};
-use crate::storage::{Read as _, ReadPoint, version, versions};
+use crate::storage::keepers::Walks;
+use crate::storage::{Read as _, ReadPoint, tree, version, versions};
 
 /// A LIN that differs between two snapshots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,7 +103,8 @@ impl View {
     /// Returns a page of the LINs that differ between `base` and `to`, reading at most `limit` index rows. Without a
     /// base, returns all LINs in `to` as created.
     ///
-    /// LINs that neither snapshot sees are omitted. Read a LIN at both snapshots to find out exactly what changed.
+    /// LINs that neither snapshot sees are omitted. Read a LIN at both snapshots to find out exactly what changed. Directory snapshots
+    /// are compared as [`Self::pair`] describes.
     ///
     /// # Errors
     /// Fails if a snapshot is missing or being deleted, if `base` is newer than `to`, or if the store cannot be read.
@@ -113,13 +115,29 @@ impl View {
         after: Option<ChangeCursor>,
         limit: usize,
     ) -> Result<ChangePage, Failure> {
-        let to = self.live_snapshot(to)?.revision;
-        let Some(base) = base else { return Ok(self.all_as_created(to, after, limit)?) };
-        let base = self.live_snapshot(base)?.revision;
+        let Some(base) = base else { return Ok(self.all_as_created(self.at(to)?.revision(), after, limit)?) };
+        let [older, newer] = self.pair(base, to)?;
         if base > to {
             return Err(OperationError::OutOfRange { what: Quantity::BaseRevision, value: base.0, limit: to.0 }.into());
         }
-        Ok(self.changes_between(base, to, after, limit)?)
+        self.changes_between(older.point, newer.point, after, limit)
+    }
+
+    /// Returns views of two snapshots, both confined to the innermost directory that either covers. An inode that has moved into or
+    /// out of that directory counts as created or removed, and what is below it does not count as changed.
+    ///
+    /// # Errors
+    /// Fails if a snapshot is missing or being deleted, or if the store cannot be read.
+    pub fn pair(&self, first: SnapshotId, second: SnapshotId) -> Result<[Self; 2], Failure> {
+        let [first, second] = [self.at_covered(first)?, self.at_covered(second)?];
+        Ok([first.narrowed(second.point.root())?, second.narrowed(first.point.root())?])
+    }
+
+    /// Confines the view to `root`, unless it covers only a directory that does not contain that.
+    fn narrowed(&self, root: Option<Lin>) -> Result<Self, Failure> {
+        let is_narrower = root.map_or(Ok(false), |root| self.covers(root))?;
+        let root = if is_narrower { root } else { self.point.root() };
+        Ok(Self { point: ReadPoint::At { revision: self.revision(), root }, ..self.clone() })
     }
 
     /// Like [`Self::changed_since`], but compares `base` with this view instead of a second snapshot.
@@ -132,7 +150,8 @@ impl View {
         after: Option<ChangeCursor>,
         limit: usize,
     ) -> Result<ChangePage, Failure> {
-        Ok(self.changes_between(self.live_snapshot(base)?.revision, self.revision(), after, limit)?)
+        let base = self.at_covered(base)?.point;
+        self.changes_between(base, self.narrowed(base.root())?.point, after, limit)
     }
 
     /// Returns up to `limit` positions of the change index, after `after` and up to `last`. The index lists all inodes, and
@@ -151,6 +170,40 @@ impl View {
         self.rows.rows::<Changes>(range).take(limit).map(|row| row.map(|(key, _)| ChangeCursor(key))).collect()
     }
 
+    /// Sorts positions of the change index by the roots of the directory snapshots that cover their inode, or one of its present
+    /// directories. With [`Self::changes_at`], one pass over the index then serves the snapshots of any number of directories.
+    pub fn sort_by_root(
+        &self,
+        positions: &[ChangeCursor],
+        by_root: &mut BTreeMap<Lin, Vec<ChangeCursor>>,
+    ) -> Result<()> {
+        let live = &self.snapshot_table()?.live;
+        let mut walks = Walks::default();
+        for position in positions {
+            let mut roots = BTreeSet::new();
+            for lin in crate::rules::parents(&*self.rows, position.lin())?.into_iter().chain([position.lin()]) {
+                roots.extend(live.roots_above(&*self.rows, &mut walks, lin)?);
+            }
+            roots.into_iter().for_each(|root| by_root.entry(root).or_default().push(*position));
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::changed_after`], but considers only the given positions of this view's change index.
+    ///
+    /// # Errors
+    /// Fails if the snapshot is missing or being deleted, or if the store cannot be read.
+    pub fn changes_at(&self, base: SnapshotId, positions: &[ChangeCursor]) -> Result<Vec<Change>, Failure> {
+        let older = self.at_covered(base)?.point;
+        let newer = self.narrowed(older.root())?.point;
+        let mut changes = Vec::new();
+        for ChangeCursor(key) in positions.iter().filter(|position| position.0.revision.0 > base.0) {
+            let Some(row) = self.rows.row::<Changes>(key)? else { continue };
+            changes.extend(self.change_of(*key, row, older, newer)?);
+        }
+        Ok(changes)
+    }
+
     /// Returns the parent of a directory and the revision that gave it its present name, unless it has none.
     pub fn last_move(&self, directory: Lin) -> Result<Option<(Lin, Revision)>> {
         let link = versions::<Links>(&*self.rows, self.point, KeyRange::of(directory)).next();
@@ -160,7 +213,7 @@ impl View {
     fn all_as_created(&self, to: Revision, after: Option<ChangeCursor>, limit: usize) -> Result<ChangePage> {
         let range = KeyRange::all().after_cursor(after.map(ChangeCursor::lin));
         let mut page = ChangePage::default();
-        for row in versions::<Inodes>(&*self.rows, ReadPoint::At(to), range).take(limit) {
+        for row in versions::<Inodes>(&*self.rows, ReadPoint::at(to), range).take(limit) {
             let (lin, _) = row?;
             page.changes.push(Change { lin, flags: ChangeFlags::ALL.without(ChangeFlags::REMOVED) });
             page.step(ChangedKey { revision: Revision(0), lin });
@@ -170,12 +223,12 @@ impl View {
 
     fn changes_between(
         &self,
-        base: Revision,
-        to: Revision,
+        base: ReadPoint,
+        to: ReadPoint,
         after: Option<ChangeCursor>,
         limit: usize,
-    ) -> Result<ChangePage> {
-        let first = ChangedKey { revision: base.next(), lin: Lin(0) };
+    ) -> Result<ChangePage, Failure> {
+        let first = ChangedKey { revision: self.revision_at(base).next(), lin: Lin(0) };
         let range = KeyRange::all().from(&first).after_cursor(after.map(|cursor| cursor.0));
         let mut page = ChangePage::default();
         let rows = self.rows.rows::<Changes>(range).take(limit).collect::<Result<Vec<_>, _>>()?;
@@ -188,15 +241,26 @@ impl View {
     }
 
     /// Verifies a candidate from the index against the inode at both snapshots.
-    fn change_of(&self, key: ChangedKey, row: ChangedRow, base: Revision, to: Revision) -> Result<Option<Change>> {
+    fn change_of(
+        &self,
+        key: ChangedKey,
+        row: ChangedRow,
+        base: ReadPoint,
+        to: ReadPoint,
+    ) -> Result<Option<Change>, Failure> {
         let ChangedKey { revision, lin } = key;
-        let birth =
-            |at| Ok::<_, StoreError>(version::<Inodes>(&*self.rows, ReadPoint::At(at), &lin)?.map(|v| v.revision));
+        // An inode that is too deep to tell is left out, so that it cannot hide the others.
+        let is_covered =
+            |point| Ok::<_, StoreError>(unless_rejected(tree::is_covered(&*self.rows, point, lin))? == Some(true));
+        let birth = |point| match version::<Inodes>(&*self.rows, point, &lin)? {
+            Some(inode) if is_covered(point)? => Ok::<_, StoreError>(Some(inode.revision)),
+            _ => Ok(None),
+        };
         let flags = ChangeFlags::from_bits(row.flags);
         let is_tombstone = flags.contains(ChangeFlags::REMOVED);
         // A LIN is at most its creation revision, so this inode is younger than `base`. It is older than `to`, and still exists.
-        if lin.0 > base.0 && revision <= to && !is_tombstone {
-            return Ok(Some(Change { lin, flags: flags | ChangeFlags::CREATED }));
+        if lin.0 > self.revision_at(base).0 && revision <= self.revision_at(to) && !is_tombstone {
+            return Ok(is_covered(to)?.then_some(Change { lin, flags: flags | ChangeFlags::CREATED }));
         }
         // A LIN that a standby has created again has a row for each of its inodes.
         let is_own = |birth: Revision| row.recreated <= Some(birth) && (!is_tombstone || birth <= revision);

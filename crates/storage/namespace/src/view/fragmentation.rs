@@ -6,7 +6,7 @@ use types::{BLOCK_LENGTH_MAX, BlockId, FileExtent, Lin, Record as _, Revision};
 
 use super::View;
 use super::tree::live_extents;
-use crate::error::{Failure, Result};
+use crate::error::{Failure, Result, unless_rejected};
 use crate::fs::fragmentation::{FragmentedRegion, WINDOW_LENGTH};
 use crate::schema::keys::{ContentKey, ExtentKey, KeyRange, RecordKey};
 use crate::schema::rows::Body;
@@ -91,7 +91,7 @@ impl View {
 
     /// Returns the revision of an inode's last change other than a rewrite, or `None` if it does not exist.
     pub fn last_modification(&self, lin: Lin) -> Result<Option<Revision>> {
-        let inode = version::<Inodes>(&*self.rows, self.point, &lin)?;
+        let inode = unless_rejected(tree::inode(&*self.rows, self.point, lin))?;
         Ok(inode.map(|inode| inode.row.rewritten_from.unwrap_or(inode.revision)))
     }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use types::{
     Backfill, BackfillScan, BlockId, BlockLocation, Extent, Lin, NodeId, OperationError, PgId, PlacementGroup, Replica,
-    Revision, Snapshot, SnapshotState, VolumeId,
+    Revision, Snapshot, VolumeId,
 };
 
 use super::View;
@@ -254,11 +254,12 @@ impl Losses {
     /// every extent.
     pub fn files(&self, after: Option<Lin>) -> Result<LostPage, Failure> {
         let candidates = self.view.files_with_blocks(after, |location| self.is_lost_at(location))?;
-        let mut snapshots = self.view.snapshots()?;
-        snapshots.retain(|snapshot| snapshot.state == SnapshotState::Live);
+        let all = self.view.snapshots()?;
         let mut page = LostPage { files: Vec::new(), next: candidates.next };
         for (examined, lin) in (1..).zip(candidates.files) {
-            page.files.extend(self.versions(lin, &snapshots)?);
+            let covering = self.view.snapshots_covering(lin)?;
+            let snapshots = all.iter().filter(|snapshot| covering.binary_search(&snapshot.id).is_ok());
+            page.files.extend(self.versions(lin, &Vec::from_iter(snapshots))?);
             if examined == PAGE_FILES || page.files.iter().map(|file| file.blocks.len()).sum::<usize>() >= PAGE_BLOCKS {
                 page.next = Some(lin);
                 break;
@@ -285,12 +286,12 @@ impl Losses {
     }
 
     /// Describes an inode once for each path under which it has lost blocks.
-    fn versions(&self, lin: Lin, snapshots: &[Snapshot]) -> Result<Vec<LostFile>, Failure> {
+    fn versions(&self, lin: Lin, snapshots: &[&Snapshot]) -> Result<Vec<LostFile>, Failure> {
         let mut files = BTreeMap::new();
         let mut examined: Option<Revision> = None;
         let mut lost = Vec::new();
-        for snapshot in std::iter::once(None).chain(snapshots.iter().map(Some)) {
-            let view = snapshot.map_or_else(|| Ok(self.view.clone()), |snapshot| self.view.at(snapshot.id))?;
+        for snapshot in std::iter::once(None).chain(snapshots.iter().copied().map(Some)) {
+            let view = snapshot.map_or_else(|| Ok(self.view.clone()), |snapshot| self.view.at_covered(snapshot.id))?;
             let changed = match view.file(lin) {
                 Err(Failure::Rejected(OperationError::NoInode { .. })) => continue,
                 file => file?.changed,

@@ -47,16 +47,17 @@ pub use usage::UsageWalk;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use types::{ClusterRole, Lin, RecordKind, Revision, Snapshot, SnapshotId, SnapshotState, Timestamp};
+use types::{ClusterRole, Lin, OperationError, RecordKind, Revision, Snapshot, SnapshotId, SnapshotState, Timestamp};
 
 use crate::check::{self, CheckReport, Inconsistency};
-use crate::error::{Failure, Result, no_record};
+use crate::error::{Failure, Result, no_record, unless_rejected};
 use crate::schema::family::Family;
-use crate::schema::keys::KeyRange;
+use crate::schema::keys::{Key as _, KeyRange};
 use crate::schema::rows::{ProgressRow, Usage};
 use crate::schema::tables::Snapshots;
 use crate::schema::time::TimeJump;
 use crate::storage::hasher::RowHasher;
+use crate::storage::keepers::{NEVER, RowVersion, Walks};
 use crate::storage::{Database, DbSnapshot, Read as _, ReadPoint, Rows as _, count, meta};
 
 /// An immutable view of the store, at the head or at a snapshot.
@@ -78,13 +79,61 @@ impl View {
         Ok(Self { rows, progress, point: ReadPoint::Head })
     }
 
-    /// Returns a view of the file system at a snapshot. Cluster records are still read at the head.
+    /// Returns a view of the whole file system at a snapshot. Cluster records are still read at the head.
+    ///
+    /// # Errors
+    /// Fails if the snapshot is missing, is being deleted or covers only a directory, or if the store cannot be read.
+    pub fn at(&self, snapshot: SnapshotId) -> Result<Self, Failure> {
+        let view = self.at_covered(snapshot)?;
+        if view.point.root().is_some() { Err(view.not_covered()) } else { Ok(view) }
+    }
+
+    /// Returns a view of what a snapshot covers, for a caller that does not take a missing inode for one that did not exist.
+    ///
+    /// In a directory snapshot, any inode outside its root is missing, except for the directories above the root. Listing those,
+    /// or looking up another name than the next on the path, fails with `NotCovered`.
     ///
     /// # Errors
     /// Fails if the snapshot is missing or being deleted, or if the store cannot be read.
-    pub fn at(&self, snapshot: SnapshotId) -> Result<Self, Failure> {
-        let revision = self.live_snapshot(snapshot)?.revision;
-        Ok(Self { point: ReadPoint::At(revision), ..self.clone() })
+    pub fn at_covered(&self, snapshot: SnapshotId) -> Result<Self, Failure> {
+        Ok(Self { point: ReadPoint::of(&self.live_snapshot(snapshot)?), ..self.clone() })
+    }
+
+    /// Returns whether the view has all of an inode's data or entries, if it has the inode. Only a directory snapshot may not.
+    pub fn covers(&self, lin: Lin) -> Result<bool, Failure> {
+        crate::storage::tree::is_covered(&*self.rows, self.point, lin)
+    }
+
+    /// Returns the snapshots of the cluster, and the directory snapshots that cover an inode, oldest first. The cost does not
+    /// depend on the number of other snapshots.
+    pub fn snapshots_covering(&self, lin: Lin) -> Result<Vec<SnapshotId>> {
+        let table = self.snapshot_table()?;
+        let contents = RowVersion { family: Family::ExtentHistory, key: &lin.encode(), lifetime: Revision(0)..NEVER };
+        let keepers = table.live.keepers(&*self.rows, &mut Walks::default(), &contents)?;
+        if keepers.is_exact {
+            return Ok(keepers.sorted());
+        }
+        let covering = keepers.sorted().into_iter().map(|id| {
+            let covers = unless_rejected(self.at_covered(id).and_then(|saved| saved.covers(lin)))?;
+            Ok((covers == Some(true)).then_some(id))
+        });
+        covering.filter_map(Result::transpose).collect()
+    }
+
+    /// Resolves the path of a directory snapshot or its schedule at the head.
+    ///
+    /// # Errors
+    /// `NoDirectory` unless the path names a directory without a symbolic link, or `Name` if it is malformed.
+    pub fn resolve_directory(&self, path: &[u8]) -> Result<Lin, Failure> {
+        Ok(crate::snapshot::resolve_root(&*self.rows, path)?.map_or(Lin::ROOT, |root| root.lin))
+    }
+
+    /// Returns the error for something outside the view's snapshot.
+    fn not_covered(&self) -> Failure {
+        match self.live_snapshot(SnapshotId(self.revision().0)) {
+            Ok(snapshot) => OperationError::NotCovered { snapshot: snapshot.name }.into(),
+            Err(failure) => failure,
+        }
     }
 
     /// Returns the view that clients get for the head. On a standby that is the last recovery point which it has completed
@@ -115,9 +164,13 @@ impl View {
 
     /// Returns the last revision visible in this view.
     pub fn revision(&self) -> Revision {
-        match self.point {
+        self.revision_at(self.point)
+    }
+
+    fn revision_at(&self, point: ReadPoint) -> Revision {
+        match point {
             ReadPoint::Head => self.progress.revision,
-            ReadPoint::At(revision) => revision,
+            ReadPoint::At { revision, .. } => revision,
         }
     }
 

@@ -289,8 +289,8 @@ impl View {
         Ok(self.snapshot_table()?.rows.iter().map(|row| row.clone().at(&self.progress.time)).collect())
     }
 
-    /// Returns the snapshots that clients may read, oldest first and without the ends of their locks. The cost does not
-    /// depend on their number, except in the first call after one has changed.
+    /// Returns the snapshots that clients may read, oldest first and without the ends of their locks. It reads no rows, except
+    /// in the first call after one has changed.
     pub fn visible_snapshots(&self) -> Result<Arc<[Snapshot]>> {
         Ok(Arc::clone(&self.snapshot_table()?.visible))
     }

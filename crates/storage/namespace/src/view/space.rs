@@ -6,18 +6,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+use std::sync::Arc;
 
-use types::{PgId, Revision, SnapshotId};
+use types::{Lin, PgId, Revision, SnapshotId};
 
 use super::View;
 use crate::blocks::mappings::{Use, decoded, uses};
 use crate::error::Result;
 use crate::fs::truncate::Truncations;
-use crate::schema::keys::{KeyRange, MappingKey, next_key};
+use crate::schema::keys::{Key as _, KeyRange, MappingKey, next_key};
 use crate::schema::rows::FreedRow;
 use crate::schema::tables::{Deadlist, Extents, Freed, Orphans, Pgs, References, Table as _, Versioned as _};
-use crate::snapshot::live_ids;
-use crate::storage::{Read as _, Rows as _, decode_row};
+use crate::snapshot::SnapshotTable;
+use crate::storage::keepers::{RowVersion, Walks, within};
+use crate::storage::{HISTORIES, Read as _, Rows as _, decode_row};
 
 /// The seeks that judge one extent cost about as much as reading this many rows.
 const ROWS_PER_EXTENT: usize = 10;
@@ -37,6 +39,8 @@ pub struct RetainedSpace {
     pub exclusive_bytes: BTreeMap<SnapshotId, u64>,
     /// The part of `base_bytes` that each base snapshot holds, alone or with other bases.
     pub bytes_by_base: BTreeMap<SnapshotId, u64>,
+    /// What the snapshots of each directory hold, alone or with other snapshots.
+    pub bytes_by_directory: BTreeMap<Lin, u64>,
 }
 
 /// A measurement in steps. It is exact if the state does not change between them.
@@ -74,8 +78,8 @@ impl SpaceWalk {
 struct Step<'a> {
     view: &'a View,
     walk: &'a mut SpaceWalk,
-    /// The live snapshots, oldest first.
-    snapshots: Vec<SnapshotId>,
+    snapshots: Arc<SnapshotTable>,
+    walks: Walks,
     bases: BTreeSet<SnapshotId>,
     rows_left: usize,
     neighbours: Option<Neighbours>,
@@ -94,9 +98,10 @@ struct Neighbours {
 impl View {
     /// Advances a walk by about `rows` rows.
     pub fn advance_space_walk(&self, walk: &mut SpaceWalk, rows: usize) -> Result<()> {
-        let snapshots = live_ids(&*self.rows)?;
+        let snapshots = self.snapshot_table()?;
+        let bases = self.base_snapshots()?;
         let mut step =
-            Step { view: self, walk, snapshots, bases: self.base_snapshots()?, rows_left: rows, neighbours: None };
+            Step { view: self, walk, snapshots, walks: Walks::default(), bases, rows_left: rows, neighbours: None };
         while step.rows_left > 0 {
             let next = match step.walk.stage {
                 Stage::History => step.count_extents(Extents::HISTORY, KeyRange::all()).map(|()| Stage::Orphans)?,
@@ -121,11 +126,19 @@ impl View {
     /// Counts the rows that only `base` and older base snapshots hold, among the first `limit` on its deadlist.
     pub fn rows_held_by_base(&self, base: SnapshotId, limit: usize) -> Result<usize> {
         let bases = self.base_snapshots()?;
-        let older = live_ids(&*self.rows)?.into_iter().rfind(|id| *id < base && !bases.contains(id));
+        let live = &self.snapshot_table()?.live;
+        let mut walks = Walks::default();
         let mut count = 0;
         for row in self.rows.rows_of::<Deadlist>(base).take(limit) {
             let (dead, _) = row?;
-            count += usize::from(older.is_none_or(|older| dead.birth.0 > older.0));
+            let lifetime = dead.birth..Revision(base.0);
+            let older = if HISTORIES.contains(&dead.family) {
+                live.keepers(&*self.rows, &mut walks, &RowVersion { family: dead.family, key: &dead.key, lifetime })?
+                    .lists
+            } else {
+                vec![within(live.all(), &lifetime)]
+            };
+            count += usize::from(older.into_iter().flatten().all(|id| bases.contains(id)));
         }
         Ok(count)
     }
@@ -174,8 +187,8 @@ impl<'a> Step<'a> {
         Ok(())
     }
 
-    /// Returns snapshots that see the block of `extent`: all of them, or enough to show that there are several and that one is
-    /// not a base. Returns `None` if a live file uses the block, or if `extent` is not its first use.
+    /// Returns snapshots that keep the block of `extent`: all of them, or enough to show that there are several, that one is
+    /// not a base, and which directories they cover. Returns `None` if a live file uses the block, or if `extent` is not its first use.
     fn holders(&mut self, extent: &Use) -> Result<Option<BTreeSet<SnapshotId>>> {
         self.read_neighbours(extent.mapping.range(extent.row.block_length))?;
         let rows = &*self.view.rows;
@@ -195,11 +208,15 @@ impl<'a> Step<'a> {
                     return Ok(None);
                 }
                 let Some(death) = self.death(&found)? else { return Ok(None) };
-                let first = self.snapshots.partition_point(|id| id.0 < found.birth.0);
-                let seeing = self.snapshots.iter().skip(first).take_while(|id| id.0 < death.0);
-                holders.get_or_insert_with(BTreeSet::new).extend(seeing.take(self.bases.len() + 2).copied());
+                let key = &mapping.content.encode();
+                let version = RowVersion { family: Extents::HISTORY, key, lifetime: found.birth..death };
+                let keepers = self.snapshots.live.keepers(rows, &mut self.walks, &version)?;
+                let some = keepers.lists.into_iter().flat_map(|list| list.iter().take(self.bases.len() + 2));
+                holders.get_or_insert_with(BTreeSet::new).extend(some.copied());
             }
         }
+        let cost = std::mem::take(&mut self.walks.cost);
+        self.charge(cost);
         Ok(holders)
     }
 
@@ -249,6 +266,10 @@ impl<'a> Step<'a> {
         space.snapshot_bytes += bytes;
         if holders.len() == 1 {
             *space.exclusive_bytes.entry(first).or_default() += bytes;
+        }
+        let roots = holders.iter().filter_map(|id| Some(self.snapshots.get(*id)?.root.as_ref()?.lin));
+        for directory in BTreeSet::from_iter(roots) {
+            *space.bytes_by_directory.entry(directory).or_default() += bytes;
         }
         if holders.is_subset(&self.bases) {
             space.base_bytes += bytes;

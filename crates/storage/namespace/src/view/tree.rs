@@ -160,13 +160,25 @@ impl View {
     pub fn lookup(&self, parent: Lin, name: &Name) -> Result<DirectoryEntry, Failure> {
         tree::directory(&*self.rows, self.point, parent)?;
         let key = EntryKey { parent, name: name.clone() };
+        if !self.covers(parent)? && !self.leads_to_root(&key)? {
+            return Err(self.not_covered());
+        }
         let row = tree::existing_entry(&*self.rows, self.point, &key)?;
         Ok(DirectoryEntry { name: key.name, lin: row.lin, kind: row.kind })
+    }
+
+    /// Returns whether an entry of a directory above the root of a directory snapshot is on the path to that root.
+    fn leads_to_root(&self, key: &EntryKey) -> Result<bool, Failure> {
+        let Some(entry) = tree::entry(&*self.rows, self.point, key)? else { return Ok(false) };
+        Ok(self.point.root() == Some(entry.lin) || tree::is_above_root(&*self.rows, self.point, entry.lin)?)
     }
 
     /// Returns up to `limit` directory entries in byte order, starting after `after`.
     pub fn read_directory(&self, lin: Lin, after: Option<&Name>, limit: usize) -> Result<Vec<DirectoryEntry>, Failure> {
         tree::directory(&*self.rows, self.point, lin)?;
+        if !self.covers(lin)? {
+            return Err(self.not_covered());
+        }
         let after = after.map(|name| EntryKey { parent: lin, name: name.clone() });
         let range = KeyRange::of(lin).after_cursor(after);
         let entries = versions::<Entries>(&*self.rows, self.point, range).take(limit).map(|row| {
@@ -351,10 +363,14 @@ impl View {
         Ok(Some(path.into()))
     }
 
-    /// Returns up to `limit` existing LINs in ascending order, starting after `after`.
+    /// Returns up to `limit` existing LINs in ascending order, starting after `after`. In a directory snapshot, the search for them
+    /// may read every inode.
     pub fn lins(&self, after: Option<Lin>, limit: usize) -> Result<Vec<Lin>, Failure> {
-        let lins = versions::<Inodes>(&*self.rows, self.point, KeyRange::all().after_cursor(after)).take(limit);
-        Ok(lins.map(|row| row.map(|(lin, _)| lin)).collect::<Result<_, _>>()?)
+        let lins = versions::<Inodes>(&*self.rows, self.point, KeyRange::all().after_cursor(after)).map(|row| {
+            let (lin, _) = row?;
+            Ok(self.covers(lin)?.then_some(lin))
+        });
+        lins.filter_map(Result::transpose).take(limit).collect()
     }
 }
 

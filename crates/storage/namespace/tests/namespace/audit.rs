@@ -19,7 +19,7 @@ fn admin(name: &str, request: &str) -> Author {
 }
 
 fn take(name: &str) -> Operation {
-    Operation::Change(Change::CreateSnapshot { name: name.into() })
+    Operation::Change(Change::cluster_snapshot(name))
 }
 
 fn note(resource: &str) -> Operation {

@@ -258,7 +258,7 @@ fn pinned_old_base_is_deleted_with_last_pin() {
 fn user_snapshot_name_does_not_block_backup() {
     let (mut fixture, _, policy) = prepared();
     for name in ["backup-daily-1", "backup-daily-1-job-1"] {
-        fixture.change(types::Change::CreateSnapshot { name: name.into() }).unwrap();
+        fixture.change(types::Change::cluster_snapshot(name)).unwrap();
     }
     assert_eq!(start(&mut fixture, policy).unwrap().epoch, Epoch(1));
     fixture.check();

@@ -163,8 +163,16 @@ impl Fixture {
     }
 
     pub fn snapshot(&mut self, name: &str) -> Snapshot {
-        match self.change(Change::CreateSnapshot { name: name.into() }) {
+        match self.change(Change::cluster_snapshot(name)) {
             Ok(Outcome::Snapshot(snapshot)) => snapshot,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    pub fn directory_snapshot(&mut self, name: &str, path: &str) -> SnapshotId {
+        let directory = types::RelativePath::parse(path.as_bytes()).unwrap();
+        match self.change(Change::CreateSnapshot { name: name.to_owned(), directory }) {
+            Ok(Outcome::Snapshot(snapshot)) => snapshot.id,
             other => panic!("{other:?}"),
         }
     }

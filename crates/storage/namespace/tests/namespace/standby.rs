@@ -78,7 +78,7 @@ fn standby_serves_its_snapshot_and_refuses_what_would_disturb_it() {
     assert!(fixture.names(&fixture.view().served().unwrap(), Lin::ROOT).is_empty());
     let refused = [
         (create(Lin::ROOT, "new", FileKind::File), UseKind::NotPrimary),
-        (Change::CreateSnapshot { name: "between".to_owned() }, UseKind::Following),
+        (Change::cluster_snapshot("between"), UseKind::Following),
         (Change::DeleteSnapshot { snapshot }, UseKind::Served),
     ];
     for (change, reason) in refused {

@@ -114,7 +114,7 @@ fn state_time_is_deterministic() {
 fn snapshot_lock_ends_only_with_measured_time() {
     let mut fixture = Fixture::new();
     let mut clock = YEAR;
-    let create = Operation::Change(types::Change::CreateSnapshot { name: "monday".into() });
+    let create = Operation::Change(types::Change::cluster_snapshot("monday"));
     let Ok(Outcome::Snapshot(types::Snapshot { id: snapshot, .. })) = run(&mut fixture, clock, create) else {
         panic!()
     };

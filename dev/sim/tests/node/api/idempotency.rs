@@ -17,7 +17,7 @@ async fn connect(daemons: &Daemons, number: usize) -> Connection {
 /// Creates one resource of each kind, always with the same request IDs.
 async fn create_all(daemons: &Daemons, node: usize) -> (v1::Snapshot, u64, u64, u64) {
     let to = connect(daemons, node).await;
-    let snapshot = v1::CreateSnapshotRequest { name: "monday".to_owned(), request_id: uuid(1) };
+    let snapshot = v1::CreateSnapshotRequest { name: "monday".to_owned(), request_id: uuid(1), ..Default::default() };
     let snapshot = to.snapshots().create(snapshot).await.unwrap().into_inner();
     let site = v1::AddSiteRequest { request_id: uuid(2), ..site_request(daemons, "cloud", 7) };
     let site = to.sites().add(site).await.unwrap().into_inner().id;
@@ -51,7 +51,7 @@ fn repeated_creates_return_the_first_result_on_any_node() {
             (String::new(), Code::AlreadyExists),
             ("x".to_owned(), Code::InvalidArgument),
         ] {
-            let request = v1::CreateSnapshotRequest { name: "monday".to_owned(), request_id };
+            let request = v1::CreateSnapshotRequest { name: "monday".to_owned(), request_id, ..Default::default() };
             assert_eq!(snapshots.create(request).await.unwrap_err().code(), code);
         }
     });

@@ -180,6 +180,30 @@ fn previous_versions_of_a_year_of_hourly_snapshots() {
 }
 
 #[test]
+fn snapshot_directory_has_only_the_snapshots_that_cover_it() {
+    simulate(async || {
+        let office = Box::pin(Office::new()).await;
+        let session = office.admin.open_session("admin").await.unwrap();
+        let mut directories = Vec::new();
+        for text in ["a", "b"] {
+            let new = Create::new(Lin::ROOT, name(text), types::NewInode::new(types::FileKind::Directory, 0o755));
+            session.execute_one("create", Change::Create(new)).await.unwrap();
+            directories.push(office.admin.create_directory_snapshot(text, text.as_bytes()).await.unwrap());
+        }
+        let vfs = office.mount(office.enrol("host", None).await).await;
+        let find = async |lin, text: &str| {
+            let list = Node { lin, view: vfs::View::SnapshotList };
+            user(1000).scope(vfs.lookup(list, &name(text))).await.is_ok()
+        };
+        let [a, b] = [0, 1].map(|index| directories[index].directory());
+        assert!(find(a, "a").await && find(b, "b").await);
+        assert!(!find(a, "b").await && !find(b, "a").await && !find(Lin::ROOT, "a").await);
+        let forged = Node { lin: b, view: vfs::View::Snapshot(directories[0].id) };
+        assert_eq!(user(1000).scope(vfs.lookup(forged, &name("x"))).await.map(drop).unwrap_err().0, Errno::STALE);
+    });
+}
+
+#[test]
 fn snapshot_names_are_never_out_of_date() {
     simulate(async || {
         let office = Box::pin(Office::new()).await;

@@ -107,7 +107,7 @@ fn configure(old: &Cli, webhook: &Webhook) -> String {
         "fs put DIR/block /home/block",
         "placement set /home --rank A --locations tokyo --wait",
         "policy create p --site cloud /home",
-        "snapshot schedule create yearly --schedule @yearly --keep-last 3",
+        "snapshot schedule create yearly --path /home --schedule @yearly --keep-last 3",
         "quota set /home --bytes 1TiB",
         "export create home /home --no-root-squash",
         "user create laptop --role client --export home --output DIR/laptop",

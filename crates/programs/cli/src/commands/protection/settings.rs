@@ -30,7 +30,7 @@ pub fn snapshot_schedule_fields(schedule: &SnapshotSchedule) -> Fields {
 /// Returns the settings common to all schedules.
 pub fn schedule_fields(schedule: types::ScheduleSpec) -> Fields {
     let mut fields = snapshot_schedule_fields(&SnapshotSchedule { schedule, ..SnapshotSchedule::default() });
-    fields.retain(|(key, _)| !RETENTION_RULES.contains(key) && *key != "lock_for");
+    fields.retain(|(key, _)| !RETENTION_RULES.contains(key) && !["path", "lock_for"].contains(key));
     fields
 }
 

@@ -23,6 +23,15 @@ impl Redaction {
         if self.hides_names { redact(message) } else { message }
     }
 
+    /// Returns whether the caller is a viewer.
+    pub const fn hides_names(self) -> bool {
+        self.hides_names
+    }
+
+    pub fn snapshot(self, message: v1::Snapshot) -> v1::Snapshot {
+        self.apply(message, snapshot)
+    }
+
     pub fn job(self, message: v1::Job) -> v1::Job {
         self.apply(message, job)
     }
@@ -73,6 +82,12 @@ fn cluster_status(mut status: v1::ClusterStatus) -> v1::ClusterStatus {
         }
     }
     status
+}
+
+/// An empty path would read as the whole cluster.
+fn snapshot(snapshot: v1::Snapshot) -> v1::Snapshot {
+    let redact_root = |root| rebuild!(root => SnapshotRoot { lin; path: |_| "/…".into() });
+    rebuild!(snapshot => Snapshot { id, name, revision, created, state, pins, locked_until; root: each(redact_root) })
 }
 
 fn job(mut job: v1::Job) -> v1::Job {

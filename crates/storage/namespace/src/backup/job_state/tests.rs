@@ -61,6 +61,7 @@ fn started() -> Records {
         state: SnapshotState::Live,
         pins: 0,
         locked_until: None,
+        root: None,
     };
     start(JobId(20), NodeId(1), Shrinkage::Reject, false, &snapshot, site(), policy()).records
 }

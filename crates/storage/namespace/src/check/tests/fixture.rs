@@ -97,7 +97,7 @@ impl Driver {
     }
 
     fn snapshot(&mut self, name: &str) -> SnapshotId {
-        match self.change(Change::CreateSnapshot { name: name.into() }) {
+        match self.change(Change::cluster_snapshot(name)) {
             Outcome::Snapshot(taken) => taken.id,
             other => panic!("{other:?}"),
         }

@@ -65,7 +65,7 @@ fn detects_unflagged_change_before_removal() {
         fixture.assert_detects(old, Family::Changed, reason);
     }
     let mut inode =
-        version::<Inodes>(&fixture.database, ReadPoint::At(Revision(first)), &removed.lin).unwrap().unwrap().row;
+        version::<Inodes>(&fixture.database, ReadPoint::at(Revision(first)), &removed.lin).unwrap().unwrap().row;
     inode.mode += 1;
     let changed = |rows: &mut Rows<'_>| rows.put_old::<Inodes>(&removed.lin, (first + 1, removed.revision.0), inode);
     fixture.assert_detects(changed, Family::Changed, reason);

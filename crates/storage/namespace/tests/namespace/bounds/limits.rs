@@ -94,7 +94,7 @@ fn file_size_is_limited() {
 #[test]
 fn record_names_and_labels_are_limited() {
     let mut fixture = Fixture::new();
-    let snapshot = |name: String| Change::CreateSnapshot { name };
+    let snapshot = |name: String| Change::cluster_snapshot(name);
     fixture.change(snapshot("s".repeat(255))).unwrap();
     assert!(is_out_of_range(&fixture.change(snapshot("s".repeat(256))), 255));
     assert_eq!(fixture.change(snapshot(String::new())), Err(NameError::Empty.into()));

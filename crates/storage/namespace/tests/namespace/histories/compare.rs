@@ -16,7 +16,8 @@ impl History {
     pub fn compare(&mut self) {
         let view = self.fixture.view();
         self.compare_head(&view);
-        for taken in self.model.live() {
+        self.compare_directory_snapshots(&view);
+        for taken in self.model.live().filter(|taken| taken.snapshot.root.is_none()) {
             let then = view.at(taken.snapshot.id).unwrap();
             // Every other snapshot is read ahead.
             let lins = taken.tree.0.keys().copied().filter(|_| taken.snapshot.id.0.is_multiple_of(2));
@@ -168,7 +169,7 @@ impl History {
     }
 
     fn compare_differences(&self, view: &View) {
-        let live: Vec<_> = self.model.live().collect();
+        let live: Vec<_> = self.model.live().filter(|taken| taken.snapshot.root.is_none()).collect();
         for (index, to) in live.iter().enumerate() {
             for base in &live[..index] {
                 let page = view.changed_since(Some(base.snapshot.id), to.snapshot.id, None, usize::MAX).unwrap();

@@ -8,6 +8,7 @@
 //! histories at ten times the length.
 
 mod compare;
+mod directories;
 mod leases;
 mod requests;
 
@@ -38,6 +39,7 @@ fn random_histories_match_model() {
     let mut unlinked = 0;
     let mut removed = 0;
     let mut has_leased = false;
+    let mut covered = 0;
     for (count, seed) in (1_u64..).zip(testkit::seeds(SEEDS)) {
         let mut history = History::new(seed);
         (0..testkit::steps(STEPS)).for_each(|step| history.step(step));
@@ -45,11 +47,13 @@ fn random_histories_match_model() {
         unlinked += history.unlinked;
         removed += history.removed;
         has_leased |= history.has_leases;
-        if testkit::uses_fixed_seeds() && count >= HISTORIES_MIN && unlinked > 0 && removed > 0 && has_leased {
+        covered += history.covered;
+        let has_seen_all = unlinked > 0 && removed > 0 && has_leased && covered > 100;
+        if testkit::uses_fixed_seeds() && count >= HISTORIES_MIN && has_seen_all {
             break;
         }
     }
-    println!("unlinked but open: {unlinked} files, {removed} directories");
+    println!("unlinked but open: {unlinked} files, {removed} directories; {covered} inodes in directory snapshots");
     assert!((unlinked > 0 && removed > 0) || !testkit::uses_fixed_seeds(), "no unlinked inode was kept open");
 }
 
@@ -74,6 +78,8 @@ struct History {
     unlinked: u64,
     /// Removed open directories seen during comparisons.
     removed: u64,
+    /// Inodes that comparisons have read from directory snapshots.
+    covered: usize,
     /// The leader's clock in seconds.
     clock: i64,
 }
@@ -97,6 +103,7 @@ impl History {
             sent: VecDeque::new(),
             unlinked: 0,
             removed: 0,
+            covered: 0,
             clock: fixture.next_time().seconds,
             fixture,
         }

@@ -53,6 +53,9 @@ impl History {
         {
             return Request { key: None, author: None, operation: Operation::Change(Change::Rewrite(rewrite)) };
         }
+        if self.below(16) == 0 {
+            return Request { key: None, author: None, operation: Operation::Change(self.directory_snapshot()) };
+        }
         let operation = self.operation();
         let key = match self.below(4) {
             // No session.
@@ -68,6 +71,20 @@ impl History {
             }
         };
         Request { key: Some(key), author: None, operation }
+    }
+
+    /// Returns a snapshot of a random path, which is usually that of a directory.
+    fn directory_snapshot(&self) -> Change {
+        let mut directory = types::RelativePath::root();
+        let mut inode = &self.model.head.0[&Lin::ROOT];
+        while directory.is_root() || self.below(2) == 0 {
+            let is_wanted = |lin: &Lin| self.model.head.0[lin].kind == FileKind::Directory || self.below(20) == 0;
+            let entries: Vec<_> = inode.entries.iter().filter(|(_, lin)| is_wanted(lin)).collect();
+            let Some((name, lin)) = entries.get(self.below(entries.len().max(1) as u64) as usize) else { break };
+            directory = directory.join(name);
+            inode = &self.model.head.0[*lin];
+        }
+        Change::CreateSnapshot { name: format!("s{}", self.below(10)), directory }
     }
 
     /// Returns no author or one of two. Request ids are few, so they repeat, sometimes for other actions.
@@ -90,7 +107,7 @@ impl History {
             1 => Operation::RaiseBlockMark { session: self.session, mark: self.below(self.block + 1) },
             2 | 3 => {
                 let name = format!("s{}", self.below(6));
-                Operation::Change(Change::CreateSnapshot { name })
+                Operation::Change(Change::cluster_snapshot(name))
             }
             4 => self.deletion_of_a_snapshot(|_| true).unwrap_or(Operation::OpenSession { label: "third".into() }),
             5 => Operation::Change(self.acknowledgement()),

@@ -139,7 +139,7 @@ impl History {
         let live: Vec<SnapshotId> = self.model.live().map(|taken| taken.snapshot.id).collect();
         match live.get(self.below(SNAPSHOTS_MAX) as usize) {
             Some(&snapshot) => Change::DeleteSnapshot { snapshot },
-            None => Change::CreateSnapshot { name: format!("s{}", self.model.revision) },
+            None => Change::cluster_snapshot(format!("s{}", self.model.revision)),
         }
     }
 

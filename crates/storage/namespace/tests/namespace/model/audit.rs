@@ -76,7 +76,7 @@ const fn is_replayable(event: &Recorded) -> bool {
 
 /// Returns the name that an operation creates, which a retry must repeat.
 pub fn created_name(operation: &Operation) -> Option<&str> {
-    if let Operation::Change(Change::CreateSnapshot { name }) = operation { Some(name) } else { None }
+    if let Operation::Change(Change::CreateSnapshot { name, .. }) = operation { Some(name) } else { None }
 }
 
 /// Returns the audit action of an operation used in the histories.

@@ -20,9 +20,9 @@ use types::{
 
 pub use audit::AuditModel;
 pub use leases::Leases;
-use snapshots::ModelSnapshot;
+pub use snapshots::ModelSnapshot;
 use time::StateTime;
-pub use tree::{ByteSource, Inode, Tree};
+pub use tree::{ByteSource, Inode, Tree, read_inode};
 
 pub type OperationResult = Result<Outcome, OperationError>;
 
@@ -277,7 +277,7 @@ impl Model {
         self.check_leases(change)?;
         let now = self.client_time.unwrap_or(self.time.now());
         match change {
-            Change::CreateSnapshot { name } => self.take(name),
+            Change::CreateSnapshot { name, directory } => self.take(name, directory),
             Change::PinSnapshot { snapshot, label } => self.pin(*snapshot, label),
             Change::UnpinSnapshot { snapshot } => {
                 self.pins.remove(&(self.calling_session()?, *snapshot));

@@ -3,7 +3,10 @@
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
-use types::{BlockId, OperationError, Outcome, RecordKind, SessionId, Snapshot, SnapshotId, SnapshotState, UseKind};
+use types::{
+    BlockId, FileKind, Lin, OperationError, Outcome, RecordKind, RelativePath, SessionId, Snapshot, SnapshotId,
+    SnapshotRoot, SnapshotState, UseKind,
+};
 
 use super::{Model, OperationResult, Tree};
 
@@ -13,13 +16,17 @@ const STEP_ROWS_MAX: u32 = 10_000;
 /// A snapshot and the tree that it sees.
 pub struct ModelSnapshot {
     pub snapshot: Snapshot,
+    /// For a directory snapshot, only the inodes that it covers and the directories above its root.
     pub tree: Tree,
+    /// All inodes at that time.
+    pub whole: Tree,
     /// Bounds on the deadlist size. Once the snapshot is dying, only its own steps change it.
     pub rows: RangeInclusive<u64>,
 }
 
 impl Model {
-    pub fn take(&mut self, name: &str) -> OperationResult {
+    pub fn take(&mut self, name: &str, directory: &RelativePath) -> OperationResult {
+        let root = self.resolve(directory)?;
         if self.live().any(|other| other.snapshot.name == name) {
             return Err(OperationError::RecordExists { what: RecordKind::Snapshot, name: name.into() });
         }
@@ -31,10 +38,29 @@ impl Model {
             state: SnapshotState::Live,
             pins: 0,
             locked_until: None,
+            root,
         };
-        let taken = ModelSnapshot { snapshot: snapshot.clone(), tree: self.head.clone(), rows: 0..=u64::MAX };
+        let mut tree = self.head.clone();
+        if let Some(root) = &snapshot.root {
+            let covered = self.head.at_and_below(root.lin);
+            tree.0.retain(|lin, _| covered.contains(lin) || root.ancestors.contains(lin));
+        }
+        let taken = ModelSnapshot { snapshot: snapshot.clone(), tree, whole: self.head.clone(), rows: 0..=u64::MAX };
         self.snapshots.insert(snapshot.id, taken);
         Ok(Outcome::Snapshot(snapshot))
+    }
+
+    fn resolve(&self, path: &RelativePath) -> Result<Option<Box<SnapshotRoot>>, OperationError> {
+        let mut root = SnapshotRoot { lin: Lin::ROOT, path: path.clone(), ancestors: Vec::new() };
+        let names = path.names();
+        for name in &names {
+            root.ancestors.push(root.lin);
+            let found = self.head.entry(root.lin, name);
+            let exists = found.is_some() && root.ancestors.len() == names.len();
+            let directory = found.filter(|lin| self.head.0[lin].kind == FileKind::Directory);
+            root.lin = directory.ok_or_else(|| OperationError::NoDirectory { path: path.to_string(), exists })?;
+        }
+        Ok((!path.is_root()).then(|| Box::new(root)))
     }
 
     pub fn pin(&mut self, id: SnapshotId, label: &str) -> OperationResult {

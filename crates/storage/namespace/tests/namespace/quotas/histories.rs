@@ -164,7 +164,7 @@ impl History {
 
     fn take_snapshot(&mut self) {
         let name = format!("s{}", self.model.revision.0);
-        let operation = Operation::Change(Change::CreateSnapshot { name });
+        let operation = Operation::Change(Change::cluster_snapshot(name));
         let expected = self.expect(None, &operation);
         assert_eq!(self.apply(operation), expected);
     }

@@ -12,7 +12,7 @@ const ERRNOS: [(Option<Errno>, &str); 25] = [
     (Some(Errno::EPERM), "DirectoryLink NotPermitted"),
     (Some(Errno::EACCES), "AccessDenied"),
     (Some(Errno::EROFS), "ReadOnlyExport"),
-    (Some(Errno::ENOENT), "NoEntry NoRecord Unlinked Empty"),
+    (Some(Errno::ENOENT), "NoEntry NoRecord Unlinked Empty NotCovered NoDirectory"),
     (Some(Errno::ESRCH), "NoQuota"),
     (Some(Errno::E2BIG), "xattr_value_too_long"),
     (Some(Errno::EAGAIN), "Locked"),

@@ -115,7 +115,7 @@ fn later_rejections() -> [Stored; 32] {
     ]
 }
 
-fn lease_rejections() -> [Stored; 7] {
+fn lease_rejections() -> [Stored; 9] {
     let conflict =
         types::LeaseConflict { directories: vec![LIN], keep_shared: true, requester: Some(SESSION), moved: None };
     [
@@ -126,6 +126,8 @@ fn lease_rejections() -> [Stored; 7] {
         (OperationError::LinNotReserved { lin: LIN }, &[60, 1, 2]),
         (OperationError::Reserved { account: Account::User(7) }, &[61, 1, 1, 7]),
         (OperationError::CrossesAccessList { lin: LIN }, &[62, 1, 2]),
+        (OperationError::NotCovered { snapshot: "s".into() }, &[63, 1, 1, b's']),
+        (OperationError::NoDirectory { path: "/".into(), exists: true }, &[64, 3, 1, b'/', 1]),
     ]
 }
 

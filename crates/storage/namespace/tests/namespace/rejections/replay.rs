@@ -25,7 +25,9 @@ use crate::fixture::{Fixture, OperationResult, create, extent, name, new_inode, 
 const GOLDEN_DIGEST: &str = "b748bcdceb505e3714f763fb747a2c9d8dee951ee96100f700d95e2095228e4e";
 
 /// Rejections that need tens of thousands of files, links, locks or sessions, or a long setup. Other tests cover their encoding.
-const TOO_EXPENSIVE: [&str; 8] = [
+const TOO_EXPENSIVE: [&str; 10] = [
+    "NotCovered",
+    "NoDirectory",
     "CrossesAccessList",
     "Reserved",
     "TooDeep",
@@ -243,7 +245,7 @@ impl Replay {
         self.reject_change(Change::Append(Append { lin, content: inline(65_537), mtime: None }));
         let mtime = Some(Timestamp { seconds: 0, nanoseconds: 1_000_000_000 });
         self.reject_change(Change::Write { lin, content: Content::Empty, mtime });
-        self.reject_change(Change::CreateSnapshot { name: "s".repeat(256) });
+        self.reject_change(Change::cluster_snapshot("s".repeat(256)));
         self.reject(Operation::OpenSession { label: "l".repeat(256) });
         self.reject_write(lin, vec![extent(self.session, 1, 0, 1); 65_537]);
         let blocks = vec![BlockId::default(); 1025];
@@ -346,7 +348,7 @@ impl Replay {
         self.reject_change(Change::DeleteSnapshot { snapshot: snapshots[0] });
         self.reject_change(Change::DeleteSnapshot { snapshot: SnapshotId(MISSING) });
         self.reject_change(Change::DropStep { snapshot: snapshots[0], rows_max: 1 });
-        self.reject_change(Change::CreateSnapshot { name: "snapshot 0".into() });
+        self.reject_change(Change::cluster_snapshot("snapshot 0"));
         self.done(Operation::LockSnapshot { snapshot: snapshots[64], period: std::time::Duration::from_hours(1) });
         self.reject_change(Change::DeleteSnapshot { snapshot: snapshots[64] });
     }

@@ -64,7 +64,7 @@ fn batch_reads_its_own_writes() {
     let session = fixture.open_session();
     let request =
         |sequence, operation| types::Request { key: Some(key(session, sequence, 1)), author: None, operation };
-    let snapshot = Operation::Change(Change::CreateSnapshot { name: "between".into() });
+    let snapshot = Operation::Change(Change::cluster_snapshot("between"));
     let results =
         fixture.apply(vec![request(1, make("a")), request(2, snapshot), request(3, make("b")), request(3, make("c"))]);
     assert!(results.iter().all(Result::is_ok), "{results:?}");

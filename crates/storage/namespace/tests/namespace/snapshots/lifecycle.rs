@@ -113,7 +113,7 @@ fn deleting_older_snapshot_keeps_newer_ones_rows() {
 fn dying_snapshot_is_unreadable_and_frees_its_name() {
     let mut fixture = Fixture::new();
     let snapshot = fixture.snapshot("s");
-    let taken = fixture.change(Change::CreateSnapshot { name: "s".into() });
+    let taken = fixture.change(Change::cluster_snapshot("s"));
     assert_eq!(taken, Err(OperationError::RecordExists { what: RecordKind::Snapshot, name: "s".into() }));
     let step = Change::DropStep { snapshot: snapshot.id, rows_max: 1 };
     assert!(matches!(fixture.change(step.clone()), Err(OperationError::InUse { .. })), "it is live");

@@ -1,5 +1,6 @@
 //! Snapshots and the differences between them.
 
 mod diffs;
+mod directories;
 mod lifecycle;
 mod space;

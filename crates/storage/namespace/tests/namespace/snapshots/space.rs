@@ -8,7 +8,7 @@ use types::{Change, CloneRange, Content, Lin, NewExtent};
 use crate::fixture::{Fixture, attributes, extent, rows_scanned};
 
 /// Measures in one step, and checks that the smallest steps give the same sums.
-fn measure(fixture: &Fixture) -> RetainedSpace {
+pub fn measure(fixture: &Fixture) -> RetainedSpace {
     let view = fixture.view();
     let [whole, stepwise] = [usize::MAX, 1].map(|rows| {
         let mut walk = SpaceWalk::default();

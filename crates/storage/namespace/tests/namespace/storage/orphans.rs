@@ -112,7 +112,7 @@ impl Simulation {
             0..=5 => self.put(),
             6..=10 => self.publish(),
             11 | 12 => drop(self.fixture.remove(Lin::ROOT, &self.file())),
-            13 => drop(self.fixture.change(Change::CreateSnapshot { name: format!("s{}", self.below(3)) })),
+            13 => drop(self.fixture.change(Change::cluster_snapshot(format!("s{}", self.below(3))))),
             14 => self.drop_snapshot(),
             15 => {
                 let session = self.session();

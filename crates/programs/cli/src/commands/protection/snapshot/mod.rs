@@ -1,4 +1,4 @@
-//! `holdfast snapshot`: manages cluster-wide snapshots.
+//! `holdfast snapshot`: manages snapshots of the cluster and of directories.
 
 pub mod rollback;
 mod schedule;
@@ -24,12 +24,15 @@ use crate::{Invocation, Result};
 /// Snapshot commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Create a snapshot
-    #[command(after_help = examples(&["holdfast snapshot create monday"]))]
+    /// Create a snapshot of the cluster or of one directory
+    #[command(after_help = examples(&["holdfast snapshot create monday", "holdfast snapshot create year-end --path /finance"]))]
     Create {
         /// Snapshot name; must be valid as a file name
         #[arg(value_parser = snapshot_name)]
         name: String,
+        /// Cover only this directory, and hold no space for other files [default: the whole cluster]
+        #[arg(long)]
+        path: Option<OsString>,
     },
     /// Manage snapshot schedules and retention
     #[command(subcommand, after_help = examples(&[
@@ -37,8 +40,12 @@ pub enum Command {
     ]))]
     Schedule(schedule::Command),
     /// List snapshots, each with the space that deleting it would free
-    #[command(after_help = examples(&["holdfast snapshot list"]))]
-    List,
+    #[command(after_help = examples(&["holdfast snapshot list", "holdfast snapshot list --path /finance"]))]
+    List {
+        /// List only the snapshots that cover this path
+        #[arg(long)]
+        path: Option<OsString>,
+    },
     /// Show a snapshot
     #[command(after_help = examples(&["holdfast snapshot show monday"]))]
     Show {
@@ -98,16 +105,17 @@ fn snapshot_name(name: &str) -> Result<String, types::NameError> {
 pub async fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
     let client = invocation.connect().await?;
     match command {
-        Command::Create { name } => {
-            let created = client.create_snapshot(&name).await?;
-            let line = format!("created snapshot {} at revision {}", created.name, created.revision);
+        Command::Create { name, path } => {
+            let created = client.create_directory_snapshot(&name, &optional_path(path)?).await?;
+            let directory = created.root.as_ref().map(|root| format!(" of {}", root.path)).unwrap_or_default();
+            let line = format!("created snapshot {}{directory} at revision {}", created.name, created.revision);
             invocation.output.result(line, &value(&created))
         }
         Command::Schedule(command) => schedule::run(command, &client, &mut invocation.output).await,
-        Command::List => {
-            let snapshots = client.snapshots().await?;
+        Command::List { path } => {
+            let snapshots = client.snapshots_covering(&optional_path(path)?).await?;
             let space = retained_space(&client, &invocation.output).await?;
-            let headings = ["NAME", "CREATED", "REVISION", "STATE", "PINS", "LOCKED UNTIL", "EXCLUSIVE"];
+            let headings = ["NAME", "CREATED", "REVISION", "STATE", "PINS", "LOCKED UNTIL", "EXCLUSIVE", "PATH"];
             invocation.output.table(&headings, snapshots.iter().map(|snapshot| row(snapshot, &space)))
         }
         Command::Show { name } => {
@@ -129,6 +137,15 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
         }
         Command::Delete { name } => Ok(client.delete_snapshot(client.get_snapshot(&name).await?.id).await?),
     }
+}
+
+/// Parses the value of `--path`. Returns the empty path if there is none, but fails if a script has passed an empty one.
+fn optional_path(path: Option<OsString>) -> Result<Vec<u8>> {
+    Ok(path
+        .map(|path| FilePath::new(path.as_bytes().to_vec()))
+        .transpose()?
+        .map(|path| path.as_bytes().to_vec())
+        .unwrap_or_default())
 }
 
 const fn state(state: SnapshotState) -> &'static str {
@@ -155,8 +172,16 @@ fn row(snapshot: &Snapshot, space: &RetainedSpace) -> Row {
     let exclusive_bytes = space.exclusive_bytes.get(&snapshot.id.0).copied().unwrap_or_default();
     let Snapshot { name, revision, pins, .. } = snapshot;
     let created = text::time(snapshot.created);
-    let cells =
-        row![name, created, revision, state(snapshot.state), pins, lock_end(snapshot), text::bytes(exclusive_bytes)];
+    let cells = row![
+        name,
+        created,
+        revision,
+        state(snapshot.state),
+        pins,
+        lock_end(snapshot),
+        text::bytes(exclusive_bytes),
+        snapshot.path()
+    ];
     (cells, text::merged(value(snapshot), json!({ "exclusive_bytes": exclusive_bytes })))
 }
 
@@ -168,6 +193,7 @@ fn value(snapshot: &Snapshot) -> Value {
     json!({
         "id": snapshot.id,
         "name": snapshot.name,
+        "path": text::name(&snapshot.path().absolute()),
         "revision": snapshot.revision,
         "created": text::exact_time(snapshot.created),
         "state": state(snapshot.state),

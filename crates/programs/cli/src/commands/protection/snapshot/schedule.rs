@@ -1,4 +1,4 @@
-//! `holdfast snapshot schedule`: automatic cluster-wide snapshots and their retention.
+//! `holdfast snapshot schedule`: automatic snapshots and their retention.
 
 use clap::{Args, Subcommand};
 use client::Client;
@@ -21,6 +21,7 @@ pub enum Command {
     #[command(after_help = examples(&[
         "holdfast snapshot schedule create hourly --schedule '@every 1h' --keep-last 24 --keep-daily 7",
         "holdfast snapshot schedule create daily --schedule @daily --keep-last 30 --lock-for 7d",
+        "holdfast snapshot schedule create finance --path /finance --schedule @daily --keep-monthly 84",
     ]))]
     Create(Flags),
     /// Change settings of a schedule
@@ -109,7 +110,11 @@ pub async fn run(command: Command, client: &Client, output: &mut Output) -> Resu
         let status = statuses.iter().find(|status| status.name == schedule.name)?;
         let settings = settings::snapshot_schedule_fields(schedule);
         let fields = [vec![("name", json!(schedule.name))], settings, status::fields(status)];
-        Some(([status::cells(status), vec![schedule.retention.summary()]].concat(), Value::from_iter(fields.concat())))
+        let path = schedule.path.as_deref().map_or_else(|| "/".to_owned(), |path| client::printable(path.as_bytes()));
+        Some((
+            [status::cells(status), vec![schedule.retention.summary(), path]].concat(),
+            Value::from_iter(fields.concat()),
+        ))
     });
-    output.table(&[&["NAME"][..], &status::COLUMNS, &["KEEP"]].concat(), rows)
+    output.table(&[&["NAME"][..], &status::COLUMNS, &["KEEP", "PATH"]].concat(), rows)
 }

@@ -31,9 +31,10 @@ pub async fn run(service: &AdminService, request: Request<v1::ProtectRequest>) -
     let workflow = Workflow { service, request };
     let v1::ProtectRequest { path, site, .. } = workflow.request.get_ref();
     let site = SiteId(*site);
+    let protected = path.clone();
     let read = move |view: View| {
         view.site(site)?;
-        let has_schedule = !view.snapshot_schedules()?.is_empty();
+        let has_schedule = view.snapshot_schedules()?.iter().any(|schedule| schedule.covers(protected.as_bytes()));
         Ok::<_, namespace::Failure>(Existing { has_schedule, policies: view.policies()? })
     };
     let existing = service.daemon.member()?.state.read(read).await?;

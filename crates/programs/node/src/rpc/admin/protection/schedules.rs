@@ -1,9 +1,11 @@
 //! The `Schedules` service: manages snapshot schedules and reports the status of all schedules.
 
 use backup::scheduler::ScheduleStatus;
+use cluster::leases::Holders;
 use policy::schedule;
 use tonic::{Request, Response, Status};
-use types::{Operation, Principal, RecordKind, Retention, ScheduleOperation, SnapshotSchedule};
+use types::problem::Span;
+use types::{Operation, Principal, RecordKind, Retention, ScheduleOperation, Snapshot, SnapshotSchedule, text};
 use wire::v1::schedules_server::Schedules;
 use wire::{ErrorCode, Failure, Page, RpcResult, v1};
 
@@ -17,6 +19,29 @@ impl AdminService {
         let found = schedules.into_iter().find(|schedule| schedule.name == name);
         Ok(found.ok_or_else(|| no_record(RecordKind::SnapshotSchedule, name))?)
     }
+
+    /// Fails unless the path of a schedule names a directory now, so that a typing error is noticed before the first run.
+    async fn check_directory(&self, schedule: &SnapshotSchedule) -> Result<(), Status> {
+        let Some(path) = schedule.path.clone() else { return Ok(()) };
+        let state = &self.daemon.member()?.state;
+        // A mount may have created it a moment ago.
+        state.flush_holders(Holders::OnPaths(vec![path.clone().into_bytes()])).await?;
+        self.warn_if_inside_smb_share(state.read(move |view| view.resolve_directory(path.as_bytes())).await?).await
+    }
+
+    /// Returns a schedule that has just been stored, with a warning if all of them together would keep too many snapshots.
+    async fn stored_schedule(&self, name: &str) -> RpcResult<v1::SnapshotSchedule> {
+        let schedules = self.daemon.member()?.state.read(|view| view.snapshot_schedules()).await?;
+        let kept: u64 = schedules.iter().flat_map(|schedule| counts(schedule.retention)).map(u64::from).sum();
+        if kept > Snapshot::SCHEDULED_MAX as u64 {
+            wire::warning::add(text!(
+                "the schedules would keep up to {} snapshots, but all of them fail once there are {}: keep fewer",
+                Span::value(kept),
+                Span::value(Snapshot::SCHEDULED_MAX),
+            ));
+        }
+        Ok(Response::new(self.find_schedule(name).await?.into()))
+    }
 }
 
 #[tonic::async_trait]
@@ -26,10 +51,11 @@ impl Schedules for AdminService {
         let principal = principal(&request)?;
         let new = validated(request.into_inner().schedule.unwrap_or_default())?;
         new.lock_for.map_or(Ok(()), |period| check_lock_period(&principal, period))?;
+        self.check_directory(&new).await?;
         let name = new.name.clone();
         let create = Operation::Schedule(ScheduleOperation::Create(new));
         key.scope(self.daemon.member()?.state.propose_for(principal, create)).await?;
-        Ok(Response::new(self.find_schedule(&name).await?.into()))
+        self.stored_schedule(&name).await
     }
 
     async fn get(&self, request: Request<v1::GetScheduleRequest>) -> RpcResult<v1::SnapshotSchedule> {
@@ -49,12 +75,15 @@ impl Schedules for AdminService {
         }
         // An etag for a later version would let the update replace settings that it was not compared with.
         if matches!(principal, Principal::Operator(_)) && (modified > current.modified || keeps_less(&new, &current)) {
-            let action = "change when a schedule runs, lower its retention or its lock period, or pause one that locks";
+            let action = "change what a schedule covers or when it runs, lower its retention or its lock period, or pause one that locks";
             return Err(admin_only(action).into());
+        }
+        if new.path != current.path {
+            self.check_directory(&new).await?;
         }
         let update = ScheduleOperation::Update(SnapshotSchedule { modified, ..new });
         self.daemon.member()?.state.propose_for(principal, Operation::Schedule(update)).await?;
-        Ok(Response::new(self.find_schedule(&name).await?.into()))
+        self.stored_schedule(&name).await
     }
 
     async fn delete(&self, request: Request<v1::DeleteScheduleRequest>) -> RpcResult<v1::DeleteScheduleResponse> {
@@ -90,21 +119,26 @@ impl Schedules for AdminService {
     }
 }
 
-/// Returns whether snapshots might go sooner under `new`. More frequent ones displace older ones.
+const fn counts(Retention { last, hourly, daily, weekly, monthly, yearly }: Retention) -> [u32; 6] {
+    [last, hourly, daily, weekly, monthly, yearly]
+}
+
+/// Returns whether snapshots might go sooner under `new`. More frequent ones displace older ones, and so do those of another path.
 fn keeps_less(new: &SnapshotSchedule, old: &SnapshotSchedule) -> bool {
-    let counts =
-        |Retention { last, hourly, daily, weekly, monthly, yearly }| [last, hourly, daily, weekly, monthly, yearly];
     let keeps_all = |schedule: &SnapshotSchedule| schedule.retention == Retention::default();
     let lowers_a_count = counts(new.retention).into_iter().zip(counts(old.retention)).any(|(new, old)| new < old);
     new.schedule.expression != old.schedule.expression
         || new.schedule.timezone != old.schedule.timezone
+        || new.path != old.path
         || new.lock_for < old.lock_for
         || old.lock_for.is_some() && new.schedule.paused && !old.schedule.paused
         || !keeps_all(new) && (keeps_all(old) || lowers_a_count)
 }
 
 fn validated(message: v1::SnapshotSchedule) -> Result<SnapshotSchedule, Failure> {
-    let new = SnapshotSchedule::try_from(message)?;
+    let mut new = SnapshotSchedule::try_from(message)?;
+    let path = new.path.as_deref().map(str::parse::<policy::RootPath>).transpose().map_err(invalid_setting)?;
+    new.path = path.map(|path| path.0).filter(|path| path != "/");
     schedule::validate_name(&new.name)
         .and(schedule::validate(&new.schedule))
         .map_err(|error| wire::refused_setting(error.explain()))?;

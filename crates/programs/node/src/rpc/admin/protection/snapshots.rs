@@ -8,10 +8,14 @@ use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use namespace::{PathChange, StoreError, View};
 use runtime::blocking;
 use tonic::{Request, Response, Status};
-use types::{Change, ErrorKind, Lin, Operation, Outcome, Principal, Snapshot, SnapshotId};
+use types::problem::Span;
+use types::{
+    Change, ErrorKind, Export, Lin, Operation, Outcome, Principal, RelativePath, Snapshot, SnapshotId, Stored, text,
+};
 use wire::v1::snapshots_server::Snapshots;
 use wire::{ErrorCode, Failure, Numbered as _, Page, RpcResult, v1};
 
+use crate::rpc::admin::redaction::Redaction;
 use crate::rpc::{AdminService, idempotency_key, invalid_setting, principal};
 
 /// Inodes per read, and paths per response, of a diff.
@@ -26,7 +30,8 @@ impl Snapshots for AdminService {
     async fn create(&self, request: Request<v1::CreateSnapshotRequest>) -> RpcResult<v1::Snapshot> {
         let key = idempotency_key(&request.get_ref().request_id)?;
         let principal = principal(&request)?;
-        let name = request.into_inner().name;
+        let v1::CreateSnapshotRequest { name, path, .. } = request.into_inner();
+        let directory = parse_path(&path)?;
         if name.starts_with(Snapshot::JOURNAL_PREFIX) {
             let reason = format!("names that start with {:?} are reserved", Snapshot::JOURNAL_PREFIX);
             return Err(invalid_setting(reason).into());
@@ -37,26 +42,42 @@ impl Snapshots for AdminService {
             let reason = format!("there are {OPERATOR_SNAPSHOTS_MAX} snapshots or more: ask an admin to delete some");
             return Err(Failure::new(ErrorKind::Conflict, ErrorCode::Limit(types::Quantity::Snapshots), reason).into());
         }
-        let change = Change::CreateSnapshot { name };
+        let change = Change::CreateSnapshot { name, directory };
         match key.scope(self.daemon.member()?.state.propose_for(principal, Operation::Change(change))).await? {
-            Outcome::Snapshot(snapshot) => Ok(Response::new(snapshot.into())),
+            Outcome::Snapshot(snapshot) => {
+                self.warn_if_inside_smb_share(snapshot.directory()).await?;
+                Ok(Response::new(snapshot.into()))
+            }
             other => Err(ClusterError::unexpected("CreateSnapshot", &other).into()),
         }
     }
 
     async fn get(&self, request: Request<v1::GetSnapshotRequest>) -> RpcResult<v1::Snapshot> {
+        let redaction = Redaction::of(&request);
         let name = request.into_inner().name;
         let read =
             move |view: View| Ok::<_, ClusterError>(with_readers(view.snapshot_by_name(&name)?, &view.pin_counts()?));
-        Ok(Response::new(self.daemon.member()?.state.read(read).await?))
+        Ok(Response::new(redaction.snapshot(self.daemon.member()?.state.read(read).await?)))
     }
 
     async fn list(&self, request: Request<v1::ListSnapshotsRequest>) -> RpcResult<v1::ListSnapshotsResponse> {
-        let read = |view: View| Ok::<_, StoreError>((view.snapshots()?, view.pin_counts()?));
+        let redaction = Redaction::of(&request);
+        let path =
+            Some(&request.get_ref().path).filter(|path| !path.is_empty()).map(|path| parse_path(path)).transpose()?;
+        // The answer would tell which directories exist.
+        if path.is_some() && redaction.hides_names() {
+            let reason = "only an operator or an admin may select snapshots by path";
+            return Err(Failure::new(ErrorKind::Denied, ErrorCode::AdminOnly, reason).into());
+        }
+        let read = move |view: View| {
+            let snapshots = path.map_or_else(|| view.snapshots(), |path| covering(&view, &path))?;
+            Ok::<_, StoreError>((snapshots, view.pin_counts()?))
+        };
         let page = Page::new(request.get_ref().page_size, &request.get_ref().page_token)?;
         let (mut snapshots, readers) = self.daemon.member()?.state.read(read).await?;
         let next_page_token = page.select(&mut snapshots, |snapshot| snapshot.id);
-        let snapshots = snapshots.into_iter().map(|snapshot| with_readers(snapshot, &readers)).collect();
+        let snapshots =
+            snapshots.into_iter().map(|snapshot| redaction.snapshot(with_readers(snapshot, &readers))).collect();
         Ok(Response::new(v1::ListSnapshotsResponse { snapshots, next_page_token }))
     }
 
@@ -97,9 +118,16 @@ impl Snapshots for AdminService {
     async fn diff(&self, request: Request<v1::DiffSnapshotsRequest>) -> RpcResult<Self::DiffStream> {
         let from = SnapshotId(request.get_ref().from);
         let to = SnapshotId(request.get_ref().to);
-        let view = self.daemon.member()?.state.read(Ok::<_, StoreError>).await?;
-        let older = view.at(from).map_err(ClusterError::from)?;
-        let newer = view.at(to).map_err(ClusterError::from)?;
+        let read = move |view: View| {
+            let pair = view.pair(from, to)?;
+            let [first, second] = [view.snapshot(from)?, view.snapshot(to)?];
+            // Snapshots of one directory can be compared even if it has been renamed in between.
+            if first.directory() != second.directory() && !second.covers(&first.path().absolute()) {
+                wire::require_covered(&first, &second.path().absolute())?;
+            }
+            Ok::<_, ClusterError>((view, pair))
+        };
+        let (view, [older, newer]) = self.daemon.member()?.state.read(read).await?;
         // One inode at a time, because each may have thousands of links.
         let responses = changed_inodes(view, from, to)
             .and_then(move |lin| {
@@ -115,6 +143,46 @@ impl Snapshots for AdminService {
             .map(|chunk| chunk.map(|changes| v1::DiffSnapshotsResponse { changes }).map_err(|error| error.1.into()));
         Ok(Response::new(Box::pin(responses)))
     }
+}
+
+impl AdminService {
+    /// Warns that Previous Versions will not show the snapshots of a directory. Samba reads only the `.snapshot` of a share's root.
+    pub(super) async fn warn_if_inside_smb_share(&self, directory: Lin) -> Result<(), Status> {
+        let read = move |view: View| {
+            let mut shares = view.records::<Export>()?;
+            shares.retain(|share| share.value.smb_address.is_some() && !share.value.no_snapshots);
+            if shares.iter().any(|share| share.value.root == directory) {
+                return Ok(None);
+            }
+            let contains = |share: &Stored<Export>| matches!(view.is_beneath(directory, share.value.root), Ok(true));
+            Ok::<_, StoreError>(shares.into_iter().find(contains))
+        };
+        if let Some(Stored { name, value, .. }) = self.daemon.member()?.state.read_local(read).await? {
+            wire::warning::add(text!(
+                "Previous Versions on share {} shows only snapshots that cover all of {}; this directory's are in its .snapshot",
+                Span::export(name),
+                Span::path(value.path),
+            ));
+        }
+        Ok(())
+    }
+}
+
+fn parse_path(path: &[u8]) -> Result<RelativePath, Failure> {
+    RelativePath::parse(path).map_err(|error| invalid_setting(error.to_string()))
+}
+
+/// Returns the snapshots that cover a path, or the directory that has it now and may have had another then.
+fn covering(view: &View, path: &RelativePath) -> Result<Vec<Snapshot>, StoreError> {
+    let path = path.absolute();
+    let by_inode = match view.resolve_directory(&path) {
+        Ok(directory) => view.snapshots_covering(directory)?,
+        Err(namespace::Failure::Rejected(_)) => Vec::new(),
+        Err(namespace::Failure::Store(error)) => return Err(error),
+    };
+    let mut snapshots = view.snapshots()?;
+    snapshots.retain(|snapshot| snapshot.covers(&path) || by_inode.binary_search(&snapshot.id).is_ok());
+    Ok(snapshots)
 }
 
 /// Fails unless `principal` may lock snapshots for `period`.

@@ -90,7 +90,7 @@ impl Tiering for AdminService {
         let lin = Lin(request.get_ref().lin);
         let snapshot = request.get_ref().snapshot.map(SnapshotId);
         let read = move |head: View| {
-            let view = snapshot.map_or_else(|| Ok(head.clone()), |snapshot| head.at(snapshot))?;
+            let view = snapshot.map_or_else(|| Ok(head.clone()), |snapshot| head.at_covered(snapshot))?;
             admission.authorize(&view, lin, Need::Attributes)?;
             tiering::describe(&head, lin, snapshot)
         };

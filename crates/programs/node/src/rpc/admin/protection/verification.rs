@@ -118,7 +118,7 @@ impl Verification for AdminService {
         let names = components(&path)?;
         let context = member.backups()?.maintainer.context.clone();
         let read = move |view: namespace::View| {
-            let view = snapshot.map_or_else(|| Ok(view.clone()), |snapshot| view.at(SnapshotId(snapshot)))?;
+            let view = snapshot.map_or_else(|| Ok(view.clone()), |snapshot| view.at_covered(SnapshotId(snapshot)))?;
             verify::resolve(&view, &names).map(|root| (root, names, view))
         };
         let (root, names, view) = member.state.read(read).await?;

@@ -12,6 +12,7 @@ use types::{
     Outcome, Removal, Rename, RenameMode, Revision, Timestamp, XattrMode,
 };
 
+pub use self::reading::read_inode;
 use super::OperationResult;
 
 type Checked<T = ()> = Result<T, OperationError>;

@@ -13,6 +13,12 @@ use super::{ByteSource, Inode, Tree};
 const PAGE: usize = 1000;
 
 impl Tree {
+    /// Returns a directory and all inodes below it.
+    pub fn at_and_below(&self, directory: Lin) -> BTreeSet<Lin> {
+        let below = self.0[&directory].entries.values().flat_map(|lin| self.at_and_below(*lin));
+        below.chain([directory]).collect()
+    }
+
     /// Reads a view's entire tree.
     pub fn read(view: &View) -> Self {
         let lins = view.lins(None, usize::MAX).unwrap();
@@ -30,7 +36,7 @@ impl Tree {
     }
 }
 
-fn read_inode(view: &View, lin: Lin) -> Inode {
+pub fn read_inode(view: &View, lin: Lin) -> Inode {
     let file = view.file(lin).unwrap();
     let attributes = file.attributes;
     let mut inode = Inode::new(attributes.kind, attributes.mode, attributes.ctime);
