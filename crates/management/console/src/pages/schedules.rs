@@ -11,7 +11,8 @@ use crate::form::{Fields, Frame};
 use crate::{Page, PageError, PageResult, Result, ui};
 
 /// The key in [`SchedulePatch::SETTINGS`], the label and the hint of each optional control.
-const SETTINGS: [(&str, &str, &str); 2] = [
+const SETTINGS: [(&str, &str, &str); 3] = [
+    ("path", "Directory", "Such as `/finance`. If empty, the snapshots cover all files."),
     ("timezone", "Time zone", "Such as `Europe/Berlin`. If empty, UTC."),
     ("lock_for", "Lock each for", "Such as `7d`. Nobody can delete a locked snapshot."),
 ];
@@ -37,7 +38,7 @@ pub async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {
     }
 }
 
-fn url(name: &str) -> String {
+pub fn url(name: &str) -> String {
     format!("/schedules/{}", web::name::encode(name.as_bytes()))
 }
 
@@ -102,9 +103,12 @@ async fn render(page: &Page, fields: &Fields) -> PageResult {
     let statuses = client.schedule_status().await?.snapshot_schedules;
     let status = |name: &str| statuses.iter().find(|status| status.name == name).cloned().unwrap_or_default();
     let rows = html! { @for schedule in &schedules { (row(page, schedule, &status(&schedule.name))) } };
-    let empty =
-        ui::empty("No snapshot schedules", "A schedule takes snapshots of all files, and deletes the old ones.");
-    let list = ui::table_or(&["Name", "Runs", "Keeps", "Status", "Last snapshot", "Next run", ""], rows, empty);
+    let empty = ui::empty(
+        "No snapshot schedules",
+        "A schedule takes snapshots of all files or of one directory, and deletes the old ones.",
+    );
+    let list =
+        ui::table_or(&["Name", "Covers", "Runs", "Keeps", "Status", "Last snapshot", "Next run", ""], rows, empty);
     let name = fields.required("name", "Name", "The names of its snapshots start with it.");
     let body =
         html! { (ui::live("schedules", list)) (fields.card(page, &NEW_SCHEDULE, html! { (name) (controls(fields)) })) };
@@ -139,6 +143,7 @@ fn row(page: &Page, schedule: &SnapshotSchedule, status: &v1::ScheduleStatus) ->
     html! {
         tr {
             td { (ui::name(schedule.name.as_bytes())) }
+            td { @if let Some(path) = &schedule.path { (ui::name(path.as_bytes())) } @else { "All files" } }
             td { (ui::schedule(&schedule.schedule)) }
             td {
                 (schedule.retention.summary())

@@ -194,7 +194,11 @@ fn report(job: &v1::Job, snapshot: &Snapshot) -> Option<RollbackJob> {
 
 fn render(page: &Page, snapshot: &Snapshot, lock: &Fields, rollback: &Fields) -> Response {
     let locked = snapshot.locked_until.map_or_else(|| html! { "no" }, |end| html! { "until " (ui::time(end.seconds)) });
-    let facts = ui::facts(&[("Created", ui::time(snapshot.created.seconds)), ("Locked", locked)]);
+    let facts = ui::facts(&[
+        ("Covers", super::snapshots::covered(snapshot)),
+        ("Created", ui::time(snapshot.created.seconds)),
+        ("Locked", locked),
+    ]);
     let body = html! {
         nav.crumbs { a href="/snapshots" { "All snapshots" } }
         section.card { (facts) }

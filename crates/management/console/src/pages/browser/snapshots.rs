@@ -29,6 +29,7 @@ async fn render(page: Page, fields: Fields) -> PageResult {
             form.actions method="post" action="/snapshots" {
                 (page.csrf())
                 input name="name" value=(fields.exact("name")) placeholder="Name" aria-label="Name of the new snapshot" required;
+                input name="path" value=(fields.exact("path")) placeholder="Directory (optional)" aria-label="Directory that it covers; all files if empty";
                 button.primary { "Create snapshot" }
             }
         }
@@ -37,9 +38,9 @@ async fn render(page: Page, fields: Fields) -> PageResult {
     let body = html! {
         (fields.error(&page))
         @if snapshots.is_empty() {
-            (ui::empty("No snapshots", "A snapshot preserves all files as they are now, and takes space only as they change."))
+            (ui::empty("No snapshots", "A snapshot preserves all files, or one directory, as they are now, and takes space only as they change."))
         } @else {
-            (ui::table(&["Name", "Created", "State", "#Deleting frees", ""], rows))
+            (ui::table(&["Name", "Covers", "Created", "State", "#Deleting frees", ""], rows))
             (ui::measurement(&space, page.now()))
         }
         nav.pager aria-label="Pages" {
@@ -55,10 +56,11 @@ async fn render(page: Page, fields: Fields) -> PageResult {
 fn row(page: &Page, snapshot: &Snapshot, space: &wire::v1::RetainedSpace) -> Markup {
     let exclusive_bytes = space.exclusive_bytes.get(&snapshot.id.0).copied().unwrap_or_default();
     let is_live = snapshot.state == SnapshotState::Live;
-    let root = Location { source: Source::Snapshot(snapshot.id), path: types::RelativePath::root() };
+    let root = Location { source: Source::Snapshot(snapshot.id), path: snapshot.path() };
     html! {
         tr {
             td { (ui::name(snapshot.name.as_bytes())) }
+            td { (covered(snapshot)) }
             td { (ui::time_and_age(page.now(), snapshot.created.seconds)) }
             td {
                 @if !is_live {
@@ -89,17 +91,22 @@ fn row(page: &Page, snapshot: &Snapshot, space: &wire::v1::RetainedSpace) -> Mar
     }
 }
 
+/// Says what a snapshot covers.
+pub fn covered(snapshot: &Snapshot) -> Markup {
+    html! { @if let Some(root) = &snapshot.root { (ui::name(&root.path.absolute())) } @else { "All files" } }
+}
+
 pub async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {
     let name = fields.exact("name").to_owned();
-    match Box::pin(submit(&page, &name)).await {
+    match Box::pin(submit(&page, &name, fields.exact("path"))).await {
         Ok(()) => Ok(page.redirect("/snapshots", format!("Created snapshot {name}."))),
         Err(error) => render(page, fields.rejected(error)).await,
     }
 }
 
-async fn submit(page: &Page, name: &str) -> Result<()> {
+async fn submit(page: &Page, name: &str, path: &str) -> Result<()> {
     // The name appears in `.snapshot` directories.
     Name::new(name.to_owned()).map_err(PageError::invalid)?;
-    page.client().await?.create_snapshot(name).await?;
+    page.client().await?.create_directory_snapshot(name, path.as_bytes()).await?;
     Ok(())
 }

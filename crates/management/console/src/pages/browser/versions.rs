@@ -29,7 +29,7 @@ pub async fn show(page: Page) -> PageResult {
 
 async fn snapshots(page: &Page, client: &Client, location: &Location) -> Result<Markup> {
     let mut snapshots = client.snapshots().await?;
-    snapshots.retain(Snapshot::is_visible);
+    snapshots.retain(|snapshot| snapshot.is_visible() && snapshot.covers(&location.path()));
     snapshots.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.id));
     let has_more = snapshots.len() > SNAPSHOTS_MAX;
     snapshots.truncate(SNAPSHOTS_MAX);

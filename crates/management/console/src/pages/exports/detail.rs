@@ -7,7 +7,7 @@ use policy::ExportPatch;
 use types::{Account, Export, Limits, Lin};
 use wire::v1;
 
-use super::protection;
+use super::{protection, snapshots};
 use crate::form::{self, Fields, Frame};
 use crate::pages::access::{self, Changes};
 use crate::pages::quotas;
@@ -30,6 +30,7 @@ pub async fn update(page: Page, Path(name): Path<String>, Form(fields): Form<Fie
         QUOTA => Box::pin(save_quota(&page, &export, &fields)).await,
         SETTINGS => Box::pin(save_settings(&page, &export, &fields)).await,
         protection::SECTION => Box::pin(protection::add_to_policy(&page, &export, &fields)).await,
+        snapshots::SECTION => Box::pin(snapshots::save(&page, &export, &fields)).await,
         _ => return Err(form::unknown_section()),
     };
     match outcome {
@@ -71,6 +72,7 @@ async fn render(page: &Page, export: &v1::Export, submitted: &Fields) -> PageRes
     let suggestions = access::suggestions(page).await?;
     let quota = Box::pin(quota_card(page, export, submitted)).await?;
     let protection = Box::pin(protection::card(page, export, submitted)).await?;
+    let snapshots = Box::pin(snapshots::card(page, export, submitted)).await?;
     let question = format!("Delete share {}? Its clients lose access at once. The files are kept.", export.name);
     let actions = html! {
         @if page.may("Files/List") && !export.current_path.is_empty() {
@@ -82,7 +84,7 @@ async fn render(page: &Page, export: &v1::Export, submitted: &Fields) -> PageRes
         (ui::live("export", overview(page, export, &nfs_servers)))
         (access_card(page, export, submitted))
         (suggestions)
-        div.columns { (quota) (protection) }
+        div.columns { (quota) (protection) (snapshots) }
         (settings_card(page, export, submitted, &addresses)?)
     };
     Ok(submitted.respond(page.render_with(&format!("Share {}", export.name), actions, body)))

@@ -3,6 +3,7 @@
 mod detail;
 mod picker;
 mod protection;
+mod snapshots;
 
 use axum::Router;
 use axum::extract::{Form, Path};

@@ -43,11 +43,15 @@ pub async fn card(page: &Page, export: &v1::Export, submitted: &Fields) -> Resul
     let status = client.schedule_status().await?;
     let (covering, others): (Vec<&Policy>, Vec<&Policy>) =
         policies.iter().partition(|policy| covers(policy, &export.current_path));
+    let mut schedules = client.snapshot_schedules().await?;
+    schedules.retain(|schedule| schedule.covers(&export.current_path));
+    let runs =
+        status.snapshot_schedules.iter().filter(|run| schedules.iter().any(|schedule| schedule.name == run.name));
     let snapshots = html! {
-        @for schedule in &status.snapshot_schedules {
+        @for schedule in runs {
             div { a href="/schedules" { (schedule.name) } " " (last_run(page, schedule)) }
         }
-        @if status.snapshot_schedules.is_empty() {
+        @if schedules.is_empty() {
             div { (ui::badge(Tone::Warn, "no schedule")) " " a href="/schedules" { "Schedule snapshots" } }
         }
         @if page.may("Snapshots/Create") { a href="/snapshots" { "Take a snapshot now" } }
