@@ -190,14 +190,16 @@ impl History {
     fn visits(&self) -> Vec<Visit> {
         let past = self.model.snapshots.iter().filter(|snapshot| snapshot.name.starts_with("step"));
         let mut visits = Vec::new();
-        for (snapshot, tree) in past.map(|past| (Some(&past.name), &past.tree)).chain([(None, &self.model.tree)]) {
+        for snapshot in past.map(Some).chain([None]) {
+            let tree = snapshot.map_or(&self.model.tree, |past| &past.tree);
+            let is_covered = |export: &str| snapshot.is_none_or(|past| is_within(export, &past.root));
             for (path, _) in tree.iter().filter(|(_, inode)| inode.is_file) {
-                for export in EXPORTS.into_iter().filter(|export| is_within(path, export)) {
+                for export in EXPORTS.into_iter().filter(|export| is_within(path, export) && is_covered(export)) {
                     visits.extend(USERS.map(|user| Visit {
                         user,
                         export,
                         path: path.clone(),
-                        snapshot: snapshot.cloned(),
+                        snapshot: snapshot.map(|past| past.name.clone()),
                     }));
                 }
             }

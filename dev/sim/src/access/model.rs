@@ -44,6 +44,9 @@ pub(super) struct Export {
 #[derive(Clone)]
 pub(super) struct Snapshot {
     pub name: String,
+    /// The directory that it covers.
+    pub root: String,
+    /// What is within the root, and the directories above it.
     pub tree: Tree,
 }
 

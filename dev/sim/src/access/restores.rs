@@ -54,10 +54,15 @@ impl Versions {
 }
 
 impl History {
+    /// Half of the snapshots cover only one directory, which need not concern the file.
     pub(super) fn snapshot(&mut self, _: &Visit) -> Result<bool> {
         let name = format!("step{}", self.step);
-        self.command(&format!("snapshot create {name}"))?;
-        self.model.snapshots.push(Snapshot { name, tree: self.model.tree.clone() });
+        let directories = self.model.tree.iter().filter(|(_, inode)| !inode.is_file).map(|(path, _)| path.clone());
+        let root = self.choose(directories).filter(|_| self.one_in(2)).unwrap_or_default();
+        self.command(&format!("snapshot create {name} --path {root}/"))?;
+        let mut tree = self.model.tree.clone();
+        tree.retain(|path, _| is_within(path, &root) || is_within(&root, path));
+        self.model.snapshots.push(Snapshot { name, root, tree });
         Ok(true)
     }
 
@@ -79,7 +84,11 @@ impl History {
         let rows = self.admin.rows("snapshot list");
         let learn = |row: &Value| {
             let known = self.model.snapshots.iter().find(|snapshot| snapshot.name == text(row, "name")).cloned();
-            known.unwrap_or_else(|| Snapshot { name: text(row, "name").to_owned(), tree: self.model.tree.clone() })
+            known.unwrap_or_else(|| Snapshot {
+                name: text(row, "name").to_owned(),
+                root: String::new(),
+                tree: self.model.tree.clone(),
+            })
         };
         self.model.snapshots = rows.iter().filter(|row| text(row, "state") == "live").map(learn).collect();
     }
@@ -88,7 +97,8 @@ impl History {
     fn any_source(&self, focus: &Visit, suits: impl Fn(&str) -> bool) -> Option<(Snapshot, String)> {
         let snapshot =
             self.choose(self.model.snapshots.iter().filter(|snapshot| !snapshot.name.starts_with("backup")))?;
-        Some((snapshot.clone(), self.on_path(&snapshot.tree, focus, suits)?))
+        let top = self.on_path(&snapshot.tree, focus, |path| is_within(path, &snapshot.root) && suits(path))?;
+        Some((snapshot.clone(), top))
     }
 
     fn has_parent(&self, path: &str) -> bool {

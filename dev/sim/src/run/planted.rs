@@ -43,6 +43,8 @@ pub enum Bug {
     RotationRace,
     /// A node keeps serving at a floating address that it has lost
     NoFence,
+    /// A directory snapshot loses the rows of a file that has been removed
+    TrimmedCoveredRow,
 }
 
 impl Bug {
@@ -65,7 +67,8 @@ impl Bug {
     /// Returns the fault point that enables this bug. It fires, and is counted, whenever it is asked.
     pub const fn fault_point(self) -> Option<&'static str> {
         match self {
-            Self::EarlyAck | Self::UnsyncedLog => None,
+            // The state machine cannot ask for fault points, so its patch reads the command line.
+            Self::EarlyAck | Self::UnsyncedLog | Self::TrimmedCoveredRow => None,
             Self::UnnoticedRevert => Some("planted-unnoticed-revert"),
             Self::UnnoticedClone => Some("planted-unnoticed-clone"),
             Self::UnwalkedDirectory => Some("planted-unwalked-directory"),

@@ -1,4 +1,5 @@
 //! A user who writes and removes files between snapshots. Each snapshot must keep the files that it had, and get no later one.
+//! Most snapshots cover only his directory.
 
 use std::time::Duration;
 
@@ -64,7 +65,8 @@ impl Snapshots {
                 let version = self.snapshots.remove(self.seed.below(SNAPSHOTS_MAX as u64) as usize);
                 (format!("snapshot delete {PREFIX}{}", version.snapshot.unwrap_or_default()), Step::Removal)
             }
-            0 => (format!("snapshot create {PREFIX}{number}"), Step::Snapshot),
+            0 if self.seed.below(3) == 0 => (format!("snapshot create {PREFIX}{number}"), Step::Snapshot),
+            0 => (format!("snapshot create {PREFIX}{number} --path /{DIRECTORY}"), Step::Snapshot),
             _ if self.files.len() == FILES_MAX => {
                 let file = self.files.remove(self.seed.below(FILES_MAX as u64) as usize);
                 (format!("fs rm /{DIRECTORY}/{file}"), Step::Removal)

@@ -149,7 +149,7 @@ impl Undo {
 }
 
 impl Workload for Undo {
-    fn start(&mut self, _: &Run) -> Result<(), Failure> {
+    fn start(&mut self, run: &Run) -> Result<(), Failure> {
         self.operator.require(&format!("export create {OFFICE} /{OFFICE} --no-root-squash"))?;
         for user in &self.users {
             // Only a voter issues certificates, and each attempt goes to a random node.
@@ -159,7 +159,8 @@ impl Workload for Undo {
                 self.operator.insist(&format!("fs put - /{OFFICE}/{}", user.file(number)), old().as_bytes())?;
             }
         }
-        self.operator.require(&format!("snapshot create {SNAPSHOT}")).map(drop)
+        let path = if run.world.seed("undo snapshot").below(2) == 0 { OFFICE } else { "" };
+        self.operator.require(&format!("snapshot create {SNAPSHOT} --path /{path}")).map(drop)
     }
 
     fn tick(&mut self, run: &Run) -> Result<(), Failure> {

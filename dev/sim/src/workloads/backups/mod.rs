@@ -17,7 +17,7 @@ use self::editor::Editor;
 use self::locks::Locks;
 use self::mover::{Mover, url};
 use self::tree::{EXCLUDES, INSIDE, OUTSIDE, STAGING};
-use super::operator::{Operator, number};
+use super::operator::{Operator, number, text};
 use crate::checkers::exclusive;
 use crate::checkers::restorable::{History, Rescue};
 use crate::cluster::{Output, PASSPHRASE};
@@ -33,6 +33,7 @@ const PRUNE: &str = "repo prune cloud --grace 0s";
 const LIMIT: &str = "site update cloud --bandwidth-limit";
 /// A low limit makes jobs long enough to overlap.
 const LIMITS: [&str; 4] = ["off", "off", "256KiB/s", "64KiB/s"];
+const SNAPSHOT_PREFIX: &str = "directory-";
 const DATA_OBJECTS: &str = "objects/";
 pub(crate) const CREDENTIALS: &str = "[default]\naws_access_key_id = simulated\naws_secret_access_key = simulated\n";
 
@@ -117,6 +118,12 @@ impl Backups {
         let mut history = self.history.borrow_mut();
         let backup = history.newest(self.kept + 1).get(self.seed.below(self.kept as u64 + 1) as usize).copied();
         self.holding = None;
+        // These come between the bases, and keep only some of the rows that a backup compares.
+        if self.seed.below(6) == 0 {
+            let name = format!("{SNAPSHOT_PREFIX}{}", self.seed.below(3));
+            let create = format!("snapshot create {name} --path {}", pick(&self.seed, &[INSIDE, OUTSIDE, STAGING]));
+            return Some(if self.seed.below(2) == 0 { create } else { format!("snapshot delete {name}") });
+        }
         Some(match self.seed.below(22) {
             0..6 => format!("{PRUNE} --detach"),
             6 => "repo verify cloud --read-data 100% --detach".to_owned(),
@@ -221,6 +228,10 @@ impl Workload for Backups {
         }
         self.history.borrow_mut().begin_backup();
         let last = self.acknowledge_backup(run, &self.backups.insist(BACKUP, &[])?);
+        let snapshots = self.maintenance.insist("snapshot list", &[])?.rows();
+        for name in snapshots.iter().map(|row| text(row, "name")).filter(|name| name.starts_with(SNAPSHOT_PREFIX)) {
+            self.maintenance.delete(&format!("snapshot delete {name}"))?;
+        }
         self.maintenance.insist(PRUNE, &[])?;
         if let Some(locks) = &mut self.locks {
             locks.check(run, &self.maintenance)?;

@@ -2,6 +2,7 @@
 
 mod commands;
 mod defragment;
+mod directory_snapshots;
 mod leases;
 mod paths;
 mod sessions;

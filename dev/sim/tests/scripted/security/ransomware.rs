@@ -304,3 +304,35 @@ fn user_who_writes_to_encrypted_files_is_not_blocked() {
         assert!(alert.contains("client bob") && !alert.contains("Blocked"), "{alert}");
     });
 }
+
+#[test]
+fn last_clean_snapshot_of_each_directory_with_victims_is_locked() {
+    simulate(|| {
+        let cluster = Cluster::formed_with(1, PROMPT_ALERTS).unwrap();
+        let cli = &cluster.cli(1);
+        for share in ["finance", "sales", "quiet"] {
+            cli.ok(&format!("fs mkdir /{share}"));
+            put(cli, "fs put", &format!("/{share}"), documents(0..24));
+            cli.ok(&format!("snapshot create {share}-clean --path /{share}"));
+        }
+        let encrypt = |directory, count| {
+            let files = documents(0..count).map(|file| file.clone().encrypted(file.bytes.len()));
+            put(cli, "fs put", directory, files);
+        };
+        let locked = || {
+            let rows = cli.rows("snapshot list").into_iter().filter(|row| row["locked_until"].is_string());
+            Vec::from_iter(rows.map(|row| row["name"].as_str().unwrap().to_owned()))
+        };
+        encrypt("/finance", 24);
+        cli.ok("snapshot create finance-late --path /finance");
+        alert_with(cli, &["last clean snapshot, finance-clean", "rollback finance-clean /finance"]);
+        assert_eq!(locked(), ["finance-clean"]);
+
+        encrypt("/sales", 2);
+        alert_with(cli, &["Also locked sales-clean of /sales", "rollback sales-clean /sales"]);
+        assert_eq!(locked(), ["finance-clean", "sales-clean"]);
+        cli.ok("snapshot rollback finance-clean /finance");
+        cli.fails(DISMISS, "/sales/0-letter.docx");
+        cli.all_ok(&["snapshot rollback sales-clean /sales", DISMISS]);
+    });
+}
