@@ -1,8 +1,9 @@
 //! One stream on several hard disks.
 
 use std::fs;
+use std::time::Duration;
 
-use sim::cluster::{Cluster, simulate};
+use sim::cluster::{Cluster, simulate, sleep};
 use sim::disk::{Device, Timing};
 
 use super::erasure::{SHORT_TICKS, coded, settle};
@@ -21,6 +22,8 @@ fn reader_uses_several_disks_with_few_seeks() {
         write_random(&cluster.path("file"), 48 << 20);
         let cli = cluster.cli(1);
         cli.all_ok(&["cluster init --bootstrap-expect 1", "cluster status --wait", "fs put DIR/file /file"]);
+        // A new cluster writes its first copies of the metadata, whose seeks are not the reader's.
+        sleep(Duration::from_secs(10));
         for device in &devices {
             device.set_timing(Timing::HDD);
             device.take_counts();

@@ -50,7 +50,6 @@ fn commands_use_what_a_snapshot_covers_and_refuse_the_rest() {
         for line in [
             "snapshot rollback year-end /office",
             "snapshot rollback year-end /office/sales",
-            "snapshot rollback year-end /office/finance/../sales",
             "snapshot rollback year-end / --changed-by 1000",
             "snapshot restore year-end /office --to /copy",
             "snapshot diff year-end sales",
@@ -58,8 +57,9 @@ fn commands_use_what_a_snapshot_covers_and_refuse_the_rest() {
             let refusal = cli.fails(line, "covers only");
             assert!(refusal.stderr.contains("year-end"), "{}", refusal.stderr);
         }
-        cli.fails("fs cat --snapshot year-end /office/sales/leads", "year-end");
-        cli.fails("fs ls --snapshot year-end /office", "year-end");
+        cli.fails("snapshot rollback year-end /office/finance/../sales", "..");
+        cli.fails("fs get --at year-end /office/sales/leads DIR/leads", "year-end");
+        cli.fails("fs ls --at year-end /office", "year-end");
         cli.ok("snapshot rollback year-end /office/finance");
         assert_eq!(cli.bytes("fs cat /office/finance/2026/ledger"), b"old");
         assert_eq!(cli.bytes("fs cat /office/sales/leads"), b"more leads");
