@@ -183,7 +183,11 @@ impl TreeCopy {
         for (index, name) in names.iter().enumerate() {
             prefix = prefix.join(name);
             if let Some(above) = saved {
-                let found = client.find_entry(above, name, Some(self.snapshot)).await?;
+                let found = match client.find_entry(above, name, Some(self.snapshot)).await {
+                    // The destination may be outside the directory that the snapshot covers.
+                    Err(error) if error.code() == wire::ErrorCode::NotCovered => None,
+                    found => found?,
+                };
                 saved = found.filter(|found| found.kind == FileKind::Directory).map(|found| found.lin);
             }
             if let Some(found) = client.find_entry(parent, name, None).await? {

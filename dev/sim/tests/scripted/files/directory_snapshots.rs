@@ -60,6 +60,8 @@ fn commands_use_what_a_snapshot_covers_and_refuse_the_rest() {
         cli.fails("snapshot rollback year-end /office/finance/../sales", "..");
         cli.fails("fs get --at year-end /office/sales/leads DIR/leads", "year-end");
         cli.fails("fs ls --at year-end /office", "year-end");
+        cli.ok("snapshot restore year-end /office/finance/2026 --to /office/sales/audit/2026");
+        assert_eq!(cli.bytes("fs cat /office/sales/audit/2026/ledger"), b"old");
         cli.ok("snapshot rollback year-end /office/finance");
         assert_eq!(cli.bytes("fs cat /office/finance/2026/ledger"), b"old");
         assert_eq!(cli.bytes("fs cat /office/sales/leads"), b"more leads");
