@@ -187,6 +187,11 @@ fn killed_cluster_of_release_0_4_0_is_converted_once_all_its_nodes_have_started(
 
     // The log cannot rebuild this state, and the new node cannot replay it. Both must get a Raft snapshot.
     cluster.node(2).terminate(Duration::from_secs(60)).unwrap();
+    // The node may have written a copy of the metadata by now, and would repair itself from that.
+    let copy = cluster.path("n2/volume/metadata");
+    if copy.exists() {
+        fs::remove_dir_all(copy).unwrap();
+    }
     fs::remove_dir_all(cluster.path("n2/data/raft/state")).unwrap();
     cluster.node(2).launch().unwrap();
     cluster.node(4).start().unwrap();
