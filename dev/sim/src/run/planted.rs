@@ -4,7 +4,7 @@ use clap::ValueEnum;
 
 use crate::{Nodes, Run};
 
-/// A bug to plant. The last four need a build with `dev/sim/planted/bugs.patch`.
+/// A bug to plant. The last five need a build with `dev/sim/planted/bugs.patch`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Bug {
     /// Nodes acknowledge writes before they make them

@@ -1,5 +1,5 @@
 //! A user who writes and removes files between snapshots. Each snapshot must keep the files that it had, and get no later one.
-//! Most snapshots cover only his directory.
+//! Most snapshots cover only his directory. He also moves files out of that, where the next one replaces them.
 
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use super::name;
 use super::operator::{Operator, text};
 use crate::{Failure, Run, Workload, World};
 
-const DIRECTORY: &str = "versions";
+const PARENT: &str = "versions";
+const DIRECTORY: &str = "covered";
 const PREFIX: &str = "version-";
 const FILES_MAX: usize = 4;
 const SNAPSHOTS_MAX: usize = 3;
@@ -66,12 +67,14 @@ impl Snapshots {
                 (format!("snapshot delete {PREFIX}{}", version.snapshot.unwrap_or_default()), Step::Removal)
             }
             0 if self.seed.below(3) == 0 => (format!("snapshot create {PREFIX}{number}"), Step::Snapshot),
-            0 => (format!("snapshot create {PREFIX}{number} --path /{DIRECTORY}"), Step::Snapshot),
+            0 => (format!("snapshot create {PREFIX}{number} --path /{PARENT}/{DIRECTORY}"), Step::Snapshot),
             _ if self.files.len() == FILES_MAX => {
                 let file = self.files.remove(self.seed.below(FILES_MAX as u64) as usize);
-                (format!("fs rm /{DIRECTORY}/{file}"), Step::Removal)
+                let path = format!("/{PARENT}/{DIRECTORY}/{file}");
+                let is_move = self.seed.below(2) == 0;
+                (if is_move { format!("fs mv {path} /{PARENT}/moved") } else { format!("fs rm {path}") }, Step::Removal)
             }
-            _ => (format!("fs put - /{DIRECTORY}/{number}"), Step::Write),
+            _ => (format!("fs put - /{PARENT}/{DIRECTORY}/{number}"), Step::Write),
         };
         let input = if matches!(step, Step::Write) { content(number) } else { Vec::new() };
         self.operator.begin(&line, &input);
@@ -91,8 +94,18 @@ impl Snapshots {
 }
 
 impl Workload for Snapshots {
+    /// Starts with a snapshot of a full directory, which a brief run would otherwise never reach.
     fn start(&mut self, _: &Run) -> Result<(), Failure> {
-        self.operator.require(&format!("fs mkdir -p /{DIRECTORY}")).map(drop)
+        self.operator.require(&format!("fs mkdir -p /{PARENT}/{DIRECTORY}"))?;
+        self.files.extend(1..=FILES_MAX as u64);
+        for &file in &self.files {
+            self.operator.insist(&format!("fs put - /{PARENT}/{DIRECTORY}/{file}"), &content(file))?;
+        }
+        self.last_number = FILES_MAX as u64 + 1;
+        self.snapshots.push(Version { snapshot: Some(self.last_number), files: self.files.clone() });
+        self.operator
+            .require(&format!("snapshot create {PREFIX}{} --path /{PARENT}/{DIRECTORY}", self.last_number))
+            .map(drop)
     }
 
     fn tick(&mut self, run: &Run) -> Result<(), Failure> {
@@ -124,7 +137,7 @@ impl Workload for Snapshots {
         for name in snapshots.iter().map(|row| text(row, "name")).filter(|name| name.starts_with(PREFIX)) {
             self.operator.delete(&format!("snapshot delete {name}"))?;
         }
-        self.operator.delete(&format!("fs rm -r /{DIRECTORY}")).map(|()| true)
+        self.operator.delete(&format!("fs rm -r /{PARENT}")).map(|()| true)
     }
 }
 
@@ -150,7 +163,7 @@ impl Version {
 }
 
 async fn find(client: &Client, file: u64, at: Option<SnapshotId>) -> Result<Option<Lin>> {
-    let names = [name(DIRECTORY), name(&file.to_string())];
+    let names = [name(PARENT), name(DIRECTORY), name(&file.to_string())];
     match client.lookup(Lin::ROOT, &names, at).await {
         Ok(steps) => Ok(steps.last().map(|step| step.lin)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
