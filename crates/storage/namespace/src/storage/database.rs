@@ -77,6 +77,11 @@ pub trait Rows {
         self.walk(family, range, Direction::Forward)
     }
 
+    /// Returns whether a change is reading, which holds up all others meanwhile.
+    fn is_applying(&self) -> bool {
+        false
+    }
+
     /// Returns the database's caches, unless links must always be scanned for, and access lists always be decoded.
     fn caches(&self) -> Option<&SharedCaches> {
         None

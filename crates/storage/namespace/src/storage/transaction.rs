@@ -473,6 +473,10 @@ pub enum Retired {
 }
 
 impl Rows for Transaction<'_> {
+    fn is_applying(&self) -> bool {
+        true
+    }
+
     fn visit(&self, family: Family, key: &[u8], visitor: &mut dyn FnMut(&[u8])) -> Result<()> {
         self.overlay.visit(family, key, visitor)
     }

@@ -22,6 +22,9 @@ pub const PATH_LENGTH_MAX: usize = 4096;
 /// The most directories that one search for a path visits. Renames can nest directories without limit, and a change is
 /// checked while it holds up all others.
 pub const DIRECTORIES_MAX: usize = 8192;
+/// The most directories that a change visits to find out whether a snapshot covers a file. Each of a file's 65,000 links may be
+/// in another one. Reads have no limit, so that nothing which a snapshot covers is out of reach.
+const COVERAGE_DIRECTORIES_MAX: usize = 16 * DIRECTORIES_MAX;
 
 /// Loads an inode, or fails if it does not exist. A directory snapshot has the inodes that it covers, and its root's ancestors.
 pub fn inode(rows: &dyn Rows, point: ReadPoint, lin: Lin) -> Result<Version<Inodes>, Failure> {
@@ -70,9 +73,10 @@ impl<'a> Subtree<'a> {
         let mut walked = Vec::new();
         let mut next = Some(lin);
         while let Some(directory) = next.filter(|directory| !self.known.contains_key(directory)) {
-            if self.known.len() + walked.len() > DIRECTORIES_MAX {
-                return Err(OperationError::TooDeep { lin, limit: DIRECTORIES_MAX as u64 }.into());
+            if self.rows.is_applying() && self.known.len() > COVERAGE_DIRECTORIES_MAX {
+                return Err(OperationError::TooDeep { lin, limit: COVERAGE_DIRECTORIES_MAX as u64 }.into());
             }
+            self.known.insert(directory, false);
             walked.push(directory);
             next = parent_of_directory(self.rows, self.point, directory)?;
         }

@@ -7,10 +7,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use types::{Attributes, FileKind, Lin, Name, OperationError, Principal, Quantity, Revision, SessionId, SnapshotId};
+use types::{
+    Attributes, FileKind, Lin, Name, OperationError, Principal, Quantity, Revision, SessionId, Snapshot, SnapshotId,
+};
 
 use super::View;
-use crate::error::{Failure, Result, StoreError, unless_rejected};
+use crate::error::{Failure, Result};
 use crate::schema::change_flags::ChangeFlags;
 use crate::schema::keys::{ChangedKey, Key as _, KeyRange, next_key};
 use crate::schema::rows::ChangedRow;
@@ -129,8 +131,20 @@ impl View {
     /// # Errors
     /// Fails if a snapshot is missing or being deleted, or if the store cannot be read.
     pub fn pair(&self, first: SnapshotId, second: SnapshotId) -> Result<[Self; 2], Failure> {
-        let [first, second] = [self.at_covered(first)?, self.at_covered(second)?];
-        Ok([first.narrowed(second.point.root())?, second.narrowed(first.point.root())?])
+        let [first, second] = [self.snapshot(first)?, self.snapshot(second)?];
+        Ok([self.paired(&first, &second)?, self.paired(&second, &first)?])
+    }
+
+    /// Returns the view of `own` in a comparison with `other`.
+    fn paired(&self, own: &Snapshot, other: &Snapshot) -> Result<Self, Failure> {
+        let view = self.at_covered(own.id)?;
+        let Some(inner) = &other.root else { return Ok(view) };
+        let is_outer = own.path() != inner.path && own.covers(&inner.path.absolute());
+        if is_outer && !view.covers(inner.lin)? {
+            // The inner directory was elsewhere at that time, or did not exist. No inode has LIN 0, so this view is empty.
+            return Ok(Self { point: ReadPoint::At { revision: view.revision(), root: Some(Lin(0)) }, ..view });
+        }
+        view.narrowed(Some(inner.lin))
     }
 
     /// Confines the view to `root`, unless it covers only a directory that does not contain that.
@@ -249,11 +263,9 @@ impl View {
         to: ReadPoint,
     ) -> Result<Option<Change>, Failure> {
         let ChangedKey { revision, lin } = key;
-        // An inode that is too deep to tell is left out, so that it cannot hide the others.
-        let is_covered =
-            |point| Ok::<_, StoreError>(unless_rejected(tree::is_covered(&*self.rows, point, lin))? == Some(true));
+        let is_covered = |point| tree::is_covered(&*self.rows, point, lin);
         let birth = |point| match version::<Inodes>(&*self.rows, point, &lin)? {
-            Some(inode) if is_covered(point)? => Ok::<_, StoreError>(Some(inode.revision)),
+            Some(inode) if is_covered(point)? => Ok::<_, Failure>(Some(inode.revision)),
             _ => Ok(None),
         };
         let flags = ChangeFlags::from_bits(row.flags);

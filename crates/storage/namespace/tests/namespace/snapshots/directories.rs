@@ -117,6 +117,39 @@ fn file_with_too_many_links_to_follow_is_kept() {
 }
 
 #[test]
+fn file_with_links_in_thousands_of_directories_outside_can_be_read() {
+    let (mut fixture, session) = Fixture::with_pool();
+    let outside = fixture.directory(Lin::ROOT, "outside");
+    let parents = Vec::from_iter((0..8300).map(|number| fixture.directory(outside, &number.to_string())));
+    let a = fixture.directory(Lin::ROOT, "a");
+    let lin = store(&mut fixture, session, a, 1, 1);
+    let links = parents.into_iter().map(|parent| Change::Link { lin, parent, name: name("link") });
+    assert!(fixture.apply_changes(links).iter().all(Result::is_ok));
+    let snapshot = fixture.directory_snapshot("of a", "/a");
+    let then = fixture.view().at_covered(snapshot).unwrap();
+    assert_eq!(then.extents(lin, 0, 9).unwrap().len(), 1);
+    assert_eq!(then.links(lin).unwrap(), [(a, name("file"))]);
+}
+
+#[test]
+fn diff_with_a_snapshot_of_a_new_or_removed_subdirectory_lists_nothing_beside_it() {
+    let (mut fixture, _) = Fixture::with_pool();
+    let a = fixture.directory(Lin::ROOT, "a");
+    let beside = fixture.file(a, "file");
+    let before = fixture.directory_snapshot("before", "/a");
+    chmod(&mut fixture, beside, 0o600);
+    let inner = fixture.directory(a, "inner");
+    let between = fixture.directory_snapshot("between", "/a/inner");
+    fixture.remove_directory(a, "inner").unwrap();
+    chmod(&mut fixture, beside, 0o640);
+    let after = fixture.directory_snapshot("after", "/a");
+    for [base, to] in [[before, between], [between, after]] {
+        let page = fixture.view().changed_since(Some(base), to, None, 100).unwrap();
+        assert_eq!(Vec::from_iter(page.changes.iter().map(|change| change.lin)), [inner]);
+    }
+}
+
+#[test]
 fn deciding_on_a_row_reads_few_others_among_3000_snapshots() {
     let (mut fixture, session) = Fixture::with_pool();
     let homes = fixture.directory(Lin::ROOT, "homes");
