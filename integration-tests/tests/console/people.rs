@@ -85,6 +85,43 @@ fn shares_say_who_really_has_access() {
     assert!(public.contains("Everyone") && public.ends_with(" read"), "only its owner may write: {public}");
 }
 
+#[test]
+fn page_of_a_share_sets_its_snapshot_schedule_and_shows_the_space_held() {
+    let cluster = Cluster::formed(1).unwrap();
+    let cli = cluster.cli(1);
+    let admin = Session::open(cli.ok("console").trim());
+    let save =
+        |choices: &str, status| post(&admin, "/exports/finance", &format!("section=snapshots&{choices}"), status);
+    cli.all_ok(&["export create finance /finance", "export create scratch /scratch"]);
+    std::fs::write(cli.dir().join("file"), testkit::noise(1, 1 << 20)).unwrap();
+    cli.all_ok(&["fs put DIR/file /finance/ledger", "fs put DIR/file /scratch/copy"]);
+    cli.all_ok(&["snapshot create year-end --path /finance", "fs rm /finance/ledger /scratch/copy"]);
+    admin.expect("/exports/finance", &["Snapshots of this share", "Space held</dt><dd>1.00 MiB"]);
+    admin.expect("/exports/scratch", &["Space held</dt><dd>0 B"]);
+
+    save("frequency=9&keep=3&lock=2", 400);
+    save("frequency=2&keep=3&lock=2", 303);
+    let schedule = cli.json("snapshot schedule show finance");
+    assert!(
+        schedule["path"] == "/finance" && schedule["schedule"] == "@daily" && schedule["keep_monthly"] == 84,
+        "{schedule}"
+    );
+
+    // The menus cannot express this setting, and must not replace it.
+    cli.ok("snapshot schedule update finance --keep-monthly 99");
+    admin.expect("/exports/finance", &["As it is"]);
+    save("frequency=1&keep=unchanged&lock=2", 303);
+    assert_eq!(cli.json("snapshot schedule show finance")["keep_monthly"], 99);
+
+    cli.ok("fs mv /finance /accounts");
+    admin.expect("/exports/finance", &["The folder has been renamed"]);
+    save("frequency=1&keep=unchanged&lock=2", 303);
+    assert_eq!(cli.json("snapshot schedule list")["path"], "/accounts");
+
+    save("frequency=never&keep=unchanged&lock=2", 303);
+    assert!(cli.rows("snapshot schedule list").is_empty());
+}
+
 fn check_export_forms(admin: &Session) {
     post(admin, "/exports/finance", "section=access&entry.group:finance=&who0=carl&level0=read", 303);
     assert!(may_read(admin, "/finance", "ann") && may_read(admin, "/finance", "carl"));

@@ -173,8 +173,7 @@ impl EventPlace {
 
     /// Returns whether the path is `ancestor` or beneath it, comparing whole components.
     pub fn is_within(&self, ancestor: &[u8]) -> bool {
-        let mut own = path_components(&self.path);
-        path_components(ancestor).all(|component| own.next() == Some(component))
+        crate::path_is_within(&self.path, ancestor)
     }
 }
 

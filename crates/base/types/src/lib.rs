@@ -92,7 +92,7 @@ pub use fs::name::{
     NAME_LENGTH_MAX, Name, NameError, SYMLINK_LENGTH_MAX, XATTR_CAPABILITY, XATTR_NAME_LENGTH_MAX,
     XATTR_VALUE_LENGTH_MAX, XATTRS_MAX,
 };
-pub use fs::path::{RelativePath, path_components, paths_overlap};
+pub use fs::path::{RelativePath, path_components, path_is_within, paths_overlap};
 pub use fs::quota::{Account, FileOwner, Limits, Quota, QuotaOperation, QuotaState, Resource};
 pub use fs::range::{Append, CLONE_ALIGNMENT, Clearing, CloneRange, Rewrite};
 pub use fs::removed::RemovedDirectory;

@@ -170,8 +170,7 @@ impl RestoredTree {
 
     fn successor(&self, live: &View, removed: Lin, recorded: &[u8]) -> Result<Option<Successor>, Failure> {
         let Some(path) = &self.path_of(live, removed, recorded)? else { return Ok(None) };
-        let mut names = path_components(path);
-        if !path_components(&self.path).all(|name| names.next() == Some(name)) {
+        if !types::path_is_within(path, &self.path) {
             return Ok(None);
         }
         let Some(found) = directory_at(live, path)? else { return Ok(None) };

@@ -79,9 +79,7 @@ pub struct SnapshotSchedule {
 impl SnapshotSchedule {
     /// Returns whether its snapshots cover a normalized, absolute path.
     pub fn covers(&self, path: &[u8]) -> bool {
-        let mut components = crate::path_components(path);
-        let own = self.path.as_deref().unwrap_or_default();
-        crate::path_components(own.as_bytes()).all(|name| components.next() == Some(name))
+        crate::path_is_within(path, self.path.as_deref().unwrap_or_default().as_bytes())
     }
 }
 

@@ -370,7 +370,9 @@ pub enum OperationError {
     #[error("cannot move or link inode {lin} between directories with different access lists: copy it instead")]
     CrossesAccessList { lin: Lin },
     /// A directory snapshot was asked for something outside its directory (`ENOENT`).
-    #[error("snapshot {snapshot:?} covers only one directory, and not this: use a snapshot that covers the path")]
+    #[error(
+        "snapshot {snapshot:?} covers only one directory, and not this: use the path in the list of snapshots, or another snapshot"
+    )]
     NotCovered { snapshot: String },
     /// The path of a directory snapshot names no directory (`ENOENT`).
     #[error("{path} {}: give the path of an existing directory", if *exists { "is not a directory" } else { "does not exist" })]

@@ -18,6 +18,12 @@ pub fn paths_overlap(first: &[u8], second: &[u8]) -> bool {
     path_components(first).zip(path_components(second)).all(|(first, second)| first == second)
 }
 
+/// Returns whether `path` is `directory` or lies below it, comparing whole components. It does not resolve `.` or `..`.
+pub fn path_is_within(path: &[u8], directory: &[u8]) -> bool {
+    let mut components = path_components(path);
+    path_components(directory).all(|name| components.next() == Some(name))
+}
+
 /// A path below a root, such as that of the file system, a share link or a restore. The root itself is the empty path.
 ///
 /// Components are valid [`Name`]s, never `.` or `..`, so a path from a client or a repository cannot escape the root.
@@ -178,6 +184,14 @@ mod tests {
     fn path_overlaps_its_ancestors_and_descendants() {
         let overlaps = ["/", "/a", "/a/b/c", "/a/bc", "/b"].map(|other| paths_overlap(b"/a/b", other.as_bytes()));
         assert_eq!(overlaps, [true, true, true, false, false]);
+    }
+
+    #[test]
+    fn path_is_within_itself_and_its_ancestors() {
+        let results =
+            ["/", "/a", "/a//b/", "/a/b/c", "/a/bc", "/b"].map(|other| path_is_within(b"/a/b", other.as_bytes()));
+        assert_eq!(results, [true, true, true, false, false, false]);
+        assert!(!path_is_within(b"/finance", b"/fin"));
     }
 
     #[test]

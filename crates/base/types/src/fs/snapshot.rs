@@ -71,8 +71,7 @@ impl Snapshot {
     /// Returns whether it has everything that was at and below an absolute path when it was taken.
     pub fn covers(&self, path: &[u8]) -> bool {
         let Some(root) = &self.root else { return true };
-        let mut components = path_components(path);
-        root.path.components().all(|name| components.next() == Some(name)) && components.all(|name| name != b"..")
+        crate::path_is_within(path, &root.path.absolute()) && path_components(path).all(|name| name != b"..")
     }
 }
 

@@ -5,7 +5,7 @@
 use axum::extract::Form;
 use client::Client;
 use maud::{Markup, html};
-use types::{Network, SnapshotId};
+use types::{Network, Snapshot, SnapshotId};
 use web::format;
 use wire::{AlertCode, v1};
 
@@ -31,11 +31,18 @@ pub async fn show(page: Page) -> PageResult {
         return Ok(page.render("Incident", ui::empty("No attack is suspected", hint)));
     };
     let snapshots = client.snapshots().await?;
-    let snapshot = snapshots.iter().find(|snapshot| snapshot.name == incident.snapshot).map(|snapshot| snapshot.id);
+    let snapshot_of = |part: &v1::Incident| snapshots.iter().find(|snapshot| snapshot.name == part.snapshot);
+    let undo_all = html! {
+        (undo(&page, &incident, snapshot_of(&incident)))
+        @for part in &incident.elsewhere {
+            h3 { "Also in " (ui::name(&part.path)) ": " (format::plural(part.files, "file", "files")) }
+            (undo(&page, part, snapshot_of(part)))
+        }
+    };
     let body = html! {
-        (summary(&page, &incident, snapshot))
+        (summary(&page, &incident, snapshot_of(&incident).map(|snapshot| snapshot.id)))
         (ui::card("1. Stop the writer", suspects(&page, &incident)))
-        (ui::card("2. Undo the changes", undo(&page, &incident, snapshot)))
+        (ui::card("2. Undo the changes", undo_all))
         (ui::card("3. End the incident", end(&page)))
     };
     Ok(page.render("Incident", body))
@@ -143,7 +150,7 @@ fn block_buttons(page: &Page, suspect: &v1::Suspect) -> Markup {
     }
 }
 
-fn undo(page: &Page, incident: &v1::Incident, snapshot: Option<SnapshotId>) -> Markup {
+fn undo(page: &Page, incident: &v1::Incident, snapshot: Option<&Snapshot>) -> Markup {
     let Some(snapshot) = snapshot else {
         return html! { p { "The snapshot is gone. Restore the files from one of the " a href="/backups" { "backups" } "." } };
     };
@@ -153,23 +160,28 @@ fn undo(page: &Page, incident: &v1::Incident, snapshot: Option<SnapshotId>) -> M
         @if page.may("Restores/StartRollback") {
             @for suspect in incident.suspects.iter().filter(is_known) { (undo_form(page, incident, snapshot, suspect)) }
         }
-        p.muted { "The " a href={ "/snapshots/" (snapshot.0) } { "page of the snapshot" } " rolls back everyone's changes." }
+        p.muted { "The " a href={ "/snapshots/" (snapshot.id.0) } { "page of the snapshot" } " rolls back everyone's changes." }
     }
 }
 
-fn undo_form(page: &Page, incident: &v1::Incident, snapshot: SnapshotId, suspect: &v1::Suspect) -> Markup {
+fn undo_form(page: &Page, incident: &v1::Incident, snapshot: &Snapshot, suspect: &v1::Suspect) -> Markup {
     // An account may have been used from several hosts.
     let user = suspect.user.as_str();
     let (filter, value) = if user.is_empty() { ("changed_from", address(suspect)) } else { ("changed_by", user) };
     let path = escape(&incident.path);
     let fields = Fields::of(&[("path", path.as_str()), (filter, value)]);
+    let hint = if snapshot.root.is_none() {
+        "Enter `/` to include the changes elsewhere. The preview changes nothing."
+    } else {
+        "The preview changes nothing."
+    };
     let controls = html! {
         h3 { (file_audit::actor(suspect.actor.as_ref())) }
         (fields.hidden(filter))
-        (fields.required("path", "Directory", "Enter `/` to include the changes elsewhere. The preview changes nothing."))
+        (fields.required("path", "Directory", hint))
         p { button.primary { "Preview undo" } }
     };
-    page.form(&format!("/snapshots/{}/rollbacks", snapshot.0), controls)
+    page.form(&format!("/snapshots/{}/rollbacks", snapshot.id.0), controls)
 }
 
 fn end(page: &Page) -> Markup {

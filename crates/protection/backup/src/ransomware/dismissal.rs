@@ -202,10 +202,7 @@ impl Remaining {
 }
 
 fn is_accepted(path: &[u8], accepted_paths: &[Bytes]) -> bool {
-    accepted_paths.iter().any(|accepted| {
-        let mut own = path_components(path);
-        path_components(accepted).all(|name| own.next() == Some(name))
-    })
+    accepted_paths.iter().any(|accepted| types::path_is_within(path, accepted))
 }
 
 fn unaccepted_paths(view: &View, files: &BTreeSet<Lin>, accepted_paths: &[Bytes]) -> Result<BTreeSet<Vec<u8>>> {

@@ -66,6 +66,13 @@ pub struct Locked {
     pub clean: SnapshotId,
 }
 
+impl Locked {
+    /// Returns whether a rollback to this snapshot can restore all of `path`.
+    pub fn covers(&self, path: &str) -> bool {
+        types::path_is_within(path.as_bytes(), self.path.as_bytes())
+    }
+}
+
 /// A writer of encrypted files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Suspect {
@@ -130,7 +137,7 @@ impl Evidence {
 
     /// Names the snapshot to roll back to, and narrows the path to what that covers.
     pub fn restored_from(mut self, source: &Locked) -> Self {
-        if !contains(&source.path, &self.path) {
+        if !source.covers(&self.path) {
             self.path.clone_from(&source.path);
         }
         Self { source: Some(source.clone()), ..self }
@@ -139,10 +146,14 @@ impl Evidence {
     /// Returns whether it has more files than `other`, or as many with a newer snapshot, whose rollback loses less. The snapshot of a
     /// directory displaces that of the cluster only if it can restore the same path.
     pub fn is_better_than(&self, other: &Self) -> bool {
-        let rank = |evidence: &Self| (evidence.files, evidence.source.as_ref().map(|source| source.id));
         let is_of_cluster = other.source.as_ref().is_some_and(|source| source.path == "/");
-        let is_narrower = self.source.as_ref().is_some_and(|source| !contains(&source.path, &other.path));
-        rank(self) > rank(other) && !(is_of_cluster && is_narrower)
+        let is_narrower = self.source.as_ref().is_some_and(|source| !source.covers(&other.path));
+        self.rank() > other.rank() && !(is_of_cluster && is_narrower)
+    }
+
+    /// Orders evidence by its files, and then by its snapshot.
+    pub fn rank(&self) -> impl Ord + use<> {
+        (self.files, self.source.as_ref().map(|source| source.id))
     }
 
     /// Returns the remedies that stop the main suspect and undo its changes since a snapshot. Without a suspect, they undo
@@ -177,12 +188,6 @@ impl Evidence {
             " The host has only asserted this user."
         }
     }
-}
-
-/// Returns whether `path` is `directory` or lies below it.
-pub fn contains(directory: &str, path: &str) -> bool {
-    let mut names = types::path_components(path.as_bytes());
-    types::path_components(directory.as_bytes()).all(|name| names.next() == Some(name))
 }
 
 /// Counts the victims by the path of their directory.

@@ -1,16 +1,18 @@
 //! The record of a suspected attack, and its alert.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use namespace::{StoreError, View};
 use serde::{Deserialize, Serialize};
 use types::problem::{Remedy, Span, Text};
-use types::{Blocklist, Export, Lin, PolicyId, Record, SiteId, SnapshotId, Timestamp, text};
+use types::{Blocklist, Export, Lin, PolicyId, Record, SiteId, Snapshot, SnapshotId, Timestamp, text};
 use wire::{AlertCode, v1};
 
+use super::LOCK_PERIOD;
 use super::changes::Replacement;
-use super::evidence::{Evidence, Locked, Suspect, Victim, contains};
+use super::evidence::{Evidence, Locked, Suspect, Victim};
 use super::suspects::{Target, users};
 
 /// What the detector has found. There is one such record.
@@ -44,6 +46,13 @@ impl Dismissal {
     /// Returns whether a snapshot was taken during the incident.
     pub fn covers(&self, snapshot: SnapshotId) -> bool {
         self.clean < snapshot && snapshot < self.accepted
+    }
+
+    /// Returns whether `snapshot` is the accepted one, and can be deleted. One that is still compared stays only as long as a lock
+    /// would: if all schedules are those of directories, no newer snapshot of the cluster ever takes its place.
+    pub fn is_spare(&self, snapshot: &Snapshot, is_compared: bool, now: Timestamp) -> bool {
+        let is_own = snapshot.id == self.accepted && snapshot.name.starts_with(Self::PREFIX);
+        is_own && snapshot.locked_until.is_none() && (!is_compared || snapshot.created.plus(LOCK_PERIOD) < now)
     }
 }
 
@@ -114,6 +123,9 @@ pub struct Incident {
     /// The locked snapshot of each root that has victims. That of the cluster's snapshots is the file system's root.
     #[serde(default)]
     pub roots: BTreeMap<Lin, Locked>,
+    /// The best evidence that the snapshots of each directory have given.
+    #[serde(default)]
+    pub by_directory: BTreeMap<Lin, Evidence>,
 }
 
 impl Incident {
@@ -152,6 +164,10 @@ impl Incident {
     ) {
         let Some(source) = self.roots.get(&root).cloned() else { return };
         let evidence = evidence.clone().restored_from(&source);
+        let has_room = root != Lin::ROOT && self.by_directory.len() < Self::SPREAD_MAX;
+        if self.by_directory.get(&root).map_or(has_room, |known| evidence.is_better_than(known)) {
+            self.by_directory.insert(root, evidence.clone());
+        }
         if evidence.is_better_than(&self.evidence) {
             self.evidence = evidence;
         }
@@ -174,6 +190,33 @@ impl Incident {
         }
     }
 
+    /// Returns the evidence of the directories that a rollback of the main evidence leaves out, with the most files first. Of nested
+    /// ones it returns only the first, because a second rollback of the same files would go back further, and lose more.
+    fn elsewhere(&self) -> Vec<&Evidence> {
+        let mut candidates = Vec::from_iter(self.by_directory.values());
+        candidates.sort_by_key(|found| Reverse(found.rank()));
+        let mut chosen = vec![&self.evidence];
+        for candidate in candidates {
+            if !chosen.iter().any(|other| types::paths_overlap(other.path.as_bytes(), candidate.path.as_bytes())) {
+                chosen.push(candidate);
+            }
+        }
+        chosen.into_iter().skip(1).take(Self::NAMED_MAX).collect()
+    }
+
+    /// Returns the message about some evidence, without its suspects. The snapshot need not be the first that was locked.
+    fn describe(&self, evidence: &Evidence) -> v1::Incident {
+        let source = evidence.source.as_ref();
+        v1::Incident {
+            detected: Some(self.detected.into()),
+            files: evidence.files as u64,
+            path: if evidence.path.is_empty() { "/".into() } else { evidence.path.clone().into() },
+            snapshot: source.map_or(&self.snapshot, |source| &source.name).clone(),
+            snapshot_clean: source.map_or(self.is_snapshot_clean, |source| source.is_clean),
+            ..v1::Incident::default()
+        }
+    }
+
     fn spread_alert(&self, export: &str, evidence: &Evidence) -> v1::Alert {
         let Evidence { directories, writers, .. } = evidence;
         let summary = text!(
@@ -188,16 +231,21 @@ impl Incident {
     fn first_alert(&self) -> v1::Alert {
         let Evidence { files, directories, writers, .. } = &self.evidence;
         let blocked = Text::join(self.blocked.iter().map(|target| text!(" Blocked {}.", Span::value(target))), "");
-        let snapshot = Span::snapshot(&self.snapshot);
-        let snapshot = if self.is_snapshot_clean {
+        let description = self.describe(&self.evidence);
+        let snapshot = Span::snapshot(&description.snapshot);
+        let snapshot = if description.snapshot_clean {
             text!("Locked the last clean snapshot, {}.", snapshot)
         } else {
             text!("Locked snapshot {}, which already has some of them.", snapshot)
         };
-        let others = self.roots.values().filter(|locked| locked.name != self.snapshot).take(Self::NAMED_MAX);
+        let others = self.roots.values().filter(|locked| locked.name != description.snapshot).take(Self::NAMED_MAX);
         let others = others
             .map(|locked| text!(" Also locked {} of {}.", Span::snapshot(&locked.name), Span::path(&locked.path)));
-        let snapshot = text!("{}{}", snapshot, Text::join(others, ""));
+        let elsewhere = self
+            .elsewhere()
+            .into_iter()
+            .map(|found| text!(" More look encrypted in {}.", Span::path(&found.directories)));
+        let snapshot = text!("{}{}{}", snapshot, Text::join(elsewhere, ""), Text::join(others, ""));
         let held = if self.held.is_empty() {
             text!("No backup is held yet.")
         } else {
@@ -218,15 +266,14 @@ impl Incident {
 
     fn alert(&self, subject: &str, summary: Text, evidence: &Evidence) -> v1::Alert {
         let code = AlertCode::RansomwareSuspected;
-        // The evidence has the remedies for one snapshot, which may not cover the other directories.
-        let covered = evidence.source.as_ref().map_or("/", |source| &source.path);
-        let others = self
-            .roots
-            .values()
-            .filter(|other| subject.is_empty() && other.path != "/" && !contains(covered, &other.path));
-        let others = others.take(Self::NAMED_MAX).map(|other| Remedy::roll_back(&other.name, &other.path));
-        let remedies =
-            evidence.remedies(&self.snapshot).into_iter().chain(others).chain([Remedy::dismiss_alert(code.name())]);
+        let elsewhere = if subject.is_empty() { self.elsewhere() } else { Vec::new() };
+        let mut remedies = Vec::new();
+        for remedy in [evidence].into_iter().chain(elsewhere).flat_map(|found| found.remedies(&self.snapshot)) {
+            if !remedies.contains(&remedy) {
+                remedies.push(remedy);
+            }
+        }
+        remedies.push(Remedy::dismiss_alert(code.name()));
         code.alert(subject, summary).with_remedies(remedies)
     }
 }
@@ -249,12 +296,11 @@ impl Findings {
 /// Returns the suspected attack that has not been dismissed, if there is one. Blocks.
 pub fn incident(view: &View) -> Result<Option<v1::Incident>, StoreError> {
     let Some(incident) = Findings::of(view)?.incident else { return Ok(None) };
-    let Incident { detected, mut evidence, snapshot, is_snapshot_clean, spread, .. } = incident;
-    let source = evidence.source.take();
-    for found in spread.into_values() {
-        evidence.path = source.as_ref().map(|source| source.path.clone()).unwrap_or_default();
-        let is_new = |suspect: &Suspect| evidence.suspects.iter().all(|known| known.actor != suspect.actor);
-        let new = Vec::from_iter(found.suspects.into_iter().filter(is_new));
+    let mut evidence = incident.evidence.clone();
+    for found in incident.spread.values() {
+        evidence.path = evidence.source.as_ref().map(|source| source.path.clone()).unwrap_or_default();
+        let is_new = |suspect: &&Suspect| evidence.suspects.iter().all(|known| known.actor != suspect.actor);
+        let new = Vec::from_iter(found.suspects.iter().filter(is_new).cloned());
         evidence.suspects.extend(new);
     }
     let users = users(view)?;
@@ -266,19 +312,50 @@ pub fn incident(view: &View) -> Result<Option<v1::Incident>, StoreError> {
         let blocked = is_host_blocked || blocklist.find(actor.origin.uid, actor.client()).is_some();
         v1::Suspect { actor: Some(wire::actor_message(&actor, &users)), files: files as u64, user, blocked }
     };
+    let describe = |found: &Evidence| v1::Incident {
+        suspects: found.suspects.iter().cloned().map(message).collect(),
+        ..incident.describe(found)
+    };
     Ok(Some(v1::Incident {
-        detected: Some(detected.into()),
-        files: evidence.files as u64,
-        path: if evidence.path.is_empty() { "/".into() } else { evidence.path.into() },
-        snapshot_clean: source.as_ref().map_or(is_snapshot_clean, |source| source.is_clean),
-        snapshot: source.map_or(snapshot, |source| source.name),
-        suspects: evidence.suspects.into_iter().map(message).collect(),
+        elsewhere: incident.elsewhere().into_iter().map(describe).collect(),
+        ..describe(&evidence)
     }))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn description_says_whether_the_snapshot_that_it_names_is_clean() {
+        let id = SnapshotId(9);
+        let source = Locked { id, name: "sales".to_owned(), path: "/sales".to_owned(), is_clean: false, clean: id };
+        let evidence = Evidence::default().restored_from(&source);
+        let incident =
+            Incident { snapshot: "finance".to_owned(), is_snapshot_clean: true, evidence, ..Incident::default() };
+        let v1::Incident { snapshot, snapshot_clean, .. } = incident.describe(&incident.evidence);
+        assert!(snapshot == "sales" && !snapshot_clean);
+    }
+
+    #[test]
+    fn snapshot_of_a_dismissal_is_spare_once_replaced_or_two_weeks_old_unless_it_is_locked() {
+        let day = |day: u64| Timestamp::default().plus(Duration::from_hours(24 * day));
+        let dismissal = Dismissal { clean: SnapshotId(1), accepted: SnapshotId(9) };
+        let snapshot = Snapshot {
+            id: dismissal.accepted,
+            name: format!("{}8", Dismissal::PREFIX),
+            revision: types::Revision(9),
+            created: day(1),
+            state: types::SnapshotState::Live,
+            pins: 0,
+            locked_until: None,
+            root: None,
+        };
+        assert!(dismissal.is_spare(&snapshot, false, day(2)));
+        assert!(!dismissal.is_spare(&snapshot, true, day(14)));
+        assert!(dismissal.is_spare(&snapshot, true, day(16)));
+        assert!(!dismissal.is_spare(&Snapshot { locked_until: Some(day(20)), ..snapshot }, true, day(16)));
+    }
 
     #[test]
     fn onset_counts_each_file_once_and_for_a_week() {

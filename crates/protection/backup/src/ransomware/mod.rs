@@ -183,14 +183,13 @@ impl Scene {
             let is_recent = Some(snapshot.id) >= first || bases.contains(&snapshot.id);
             is_recent && Some(snapshot.id) >= accepted
         });
-        let is_spare = |snapshot: &&Snapshot| {
-            snapshot.name.starts_with(Dismissal::PREFIX)
-                && snapshot.locked_until.is_none()
-                && findings.dismissals.iter().any(|dismissal| dismissal.accepted == snapshot.id)
+        let spare_among = |snapshots: &[Snapshot], is_compared: bool| {
+            let is_spare = |snapshot: &&Snapshot| {
+                findings.dismissals.iter().any(|dismissal| dismissal.is_spare(snapshot, is_compared, now))
+            };
+            snapshots.iter().find(is_spare).map(|snapshot| snapshot.id)
         };
-        // If all schedules are those of directories, no newer snapshot of the cluster ever takes its place.
-        let outdated = snapshots.iter().filter(|snapshot| snapshot.created.plus(LOCK_PERIOD) < now);
-        let spare = others.iter().chain(outdated).find(is_spare).map(|snapshot| snapshot.id);
+        let spare = spare_among(&others, false).or_else(|| spare_among(&snapshots, true));
         let is_usable =
             |snapshot: &Snapshot| Some(snapshot.id) >= accepted && snapshot.created.plus(Onset::PERIOD + WINDOW) > now;
         let older = others.into_iter().filter(is_usable).collect();

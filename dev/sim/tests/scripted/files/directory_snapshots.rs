@@ -137,7 +137,7 @@ fn schedule_whose_directory_has_gone_alerts_and_expires_nothing() {
         cli.ok("user create otto --role operator");
         let update = "snapshot schedule update finance --path /moved";
         cluster.cli_without_cluster().fails(&format!("--context otto {update}"), "only an admin");
-        cli.ok(update);
+        cli.exits(0, update).assert_stderr("its snapshots of /finance will expire");
         sleep(Duration::from_secs(200));
         assert!(cli.rows("snapshot list").iter().all(|row| row["path"] == "/moved"));
         assert!(snapshots(cli, "finance-").iter().all(|name| !before.contains(name)));

@@ -336,3 +336,69 @@ fn last_clean_snapshot_of_each_directory_with_victims_is_locked() {
         cli.all_ok(&["snapshot rollback sales-clean /sales", DISMISS]);
     });
 }
+
+#[test]
+fn file_that_only_a_directory_snapshot_has_must_be_restored_before_a_dismissal() {
+    simulate(|| {
+        let cluster = Cluster::formed_with(1, PROMPT_ALERTS).unwrap();
+        let cli = &cluster.cli(1);
+        cli.ok("fs mkdir /finance");
+        put(cli, "fs put", "/finance", documents(0..20));
+        cli.ok("snapshot create clean --path /finance");
+        put(cli, "fs put", "/finance", documents(0..20).map(|file| file.encrypted(4096)));
+        alert_with(cli, &["in /finance (20)."]);
+
+        remove(cli, "/finance", documents(0..20));
+        cli.fails(DISMISS, "have not been restored (20): /finance/0-letter.docx");
+        cli.all_ok(&["snapshot rollback clean /finance", DISMISS]);
+    });
+}
+
+#[test]
+fn backups_since_an_old_directory_snapshot_stay_clean_after_a_dismissal() {
+    simulate(|| {
+        let cluster = Cluster::formed_with(1, PROMPT_ALERTS).unwrap();
+        let cli = &cluster.cli(1);
+        fs::create_dir(cluster.path("repository")).unwrap();
+        cli.add_site("file://DIR/repository");
+        cli.all_ok(&["fs mkdir /finance", "policy create p --site cloud /finance --keep-last 9"]);
+        put(cli, "fs put", "/finance", documents(0..20));
+        cli.all_ok(&["backup run p", "snapshot create old --path /finance", "backup run p", "backup run p"]);
+        let encrypt = || put(cli, "fs put", "/finance", documents(0..20).map(|file| file.encrypted(4096)));
+        encrypt();
+        alert_with(cli, &["Also locked old of /finance", "backup 1 at", "backup 3 at"]);
+        cli.all_ok(&["snapshot rollback old /finance", DISMISS]);
+
+        encrypt();
+        alert_with(cli, &["Held backup 3 at"]);
+    });
+}
+
+#[test]
+fn advice_undoes_the_suspect_in_each_share_and_rolls_no_file_back_twice() {
+    simulate(|| {
+        let cluster = Cluster::formed_with(1, PROMPT_ALERTS).unwrap();
+        let cli = &cluster.cli(1);
+        let client = cluster.cli_without_cluster();
+        cli.all_ok(&["fs mkdir -p /a /b/sub", "export create all / --no-root-squash"]);
+        cli.ok("user create bob --role client --export all --run-as 0:0");
+        put(cli, "fs put", "/a", documents(0..18));
+        put(cli, "fs put", "/b/sub", documents(0..20));
+        cli.all_ok(&[
+            "snapshot create of-a --path /a",
+            "snapshot create old --path /b",
+            "snapshot create new --path /b/sub",
+        ]);
+        put(client, "--context bob fs put", "/a", documents(0..18).map(|file| file.encrypted(4096)));
+        put(client, "--context bob fs put", "/b/sub", documents(0..20).map(|file| file.encrypted(4096)));
+
+        let undos = [
+            "`holdfast snapshot rollback new /b/sub --changed-by bob`",
+            "`holdfast snapshot rollback of-a /a --changed-by bob`",
+        ];
+        let summary =
+            ["in /b/sub (20).", "last clean snapshot, new.", "More look encrypted in /a (18).", "Also locked old"];
+        let alert = alert_with(cli, &[&undos[..], &summary].concat());
+        assert!(!alert.contains("rollback old") && alert.matches("user block bob").count() == 1, "{alert}");
+    });
+}

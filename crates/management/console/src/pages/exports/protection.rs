@@ -1,7 +1,7 @@
 //! The snapshots and backups of an export.
 
 use maud::{Markup, html};
-use types::{Policy, path_components};
+use types::{Policy, path_is_within};
 use wire::v1;
 
 use crate::form::{self, Fields};
@@ -28,13 +28,7 @@ pub async fn add_to_policy(page: &Page, export: &v1::Export, fields: &Fields) ->
 }
 
 fn covers(policy: &Policy, path: &[u8]) -> bool {
-    !path.is_empty() && policy.spec.definition.paths.iter().any(|root| contains(root.as_bytes(), path))
-}
-
-/// Returns whether `path` is `directory` or lies below it.
-fn contains(directory: &[u8], path: &[u8]) -> bool {
-    let mut names = path_components(path);
-    path_components(directory).all(|name| names.next() == Some(name))
+    !path.is_empty() && policy.spec.definition.paths.iter().any(|root| path_is_within(path, root.as_bytes()))
 }
 
 pub async fn card(page: &Page, export: &v1::Export, submitted: &Fields) -> Result<Markup> {
@@ -92,16 +86,5 @@ fn add_form(page: &Page, export: &v1::Export, submitted: &Fields, policies: &[&P
     html! {
         (fields.error(page))
         @if page.may("Policies/Update") && !policies.is_empty() { (page.form(&super::url(&export.name), controls)) }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_directory_contains_only_what_is_below_it() {
-        assert!(contains(b"/", b"/finance") && contains(b"/finance", b"/finance"));
-        assert!(!contains(b"/fin", b"/finance") && !contains(b"/finance/payroll", b"/finance"));
     }
 }

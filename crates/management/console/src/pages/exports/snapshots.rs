@@ -1,13 +1,16 @@
 //! The snapshot schedule of one share, set in words, and the space that its snapshots hold.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use client::Client;
 use maud::{Markup, html};
 use policy::defaults;
 use types::{Retention, ScheduleSpec, SnapshotSchedule};
 use wire::v1;
 
 use crate::form::{self, Fields};
+use crate::ui::Tone;
 use crate::{Page, PageError, Result, ui};
 
 pub const SECTION: &str = "snapshots";
@@ -66,9 +69,30 @@ fn chosen<T: Copy>(fields: &Fields, name: &'static str, choices: &[Choice<T>]) -
     Ok(Some(choice.ok_or_else(|| PageError::invalid("Choose one of the options.").at(name))?.setting))
 }
 
-/// Returns the first schedule that covers exactly the share's directory.
-fn own_schedule<'a>(schedules: &'a [SnapshotSchedule], export: &v1::Export) -> Option<&'a SnapshotSchedule> {
-    schedules.iter().find(|schedule| schedule.path.as_deref().unwrap_or("/").as_bytes() == export.current_path)
+fn path_of(schedule: &SnapshotSchedule) -> &str {
+    schedule.path.as_deref().unwrap_or("/")
+}
+
+/// Returns the first schedule that covers exactly the share's directory. A share follows its directory when that is renamed, and a
+/// schedule does not. So failing that, it returns one that is blocked at a former path of the directory.
+async fn own_schedule<'a>(
+    client: &Client,
+    schedules: &'a [SnapshotSchedule],
+    export: &v1::Export,
+) -> Result<Option<&'a SnapshotSchedule>> {
+    if let Some(own) = schedules.iter().find(|schedule| path_of(schedule).as_bytes() == export.current_path) {
+        return Ok(Some(own));
+    }
+    let mut blocked = client.schedule_status().await?.snapshot_schedules;
+    blocked.retain(|status| status.health() == v1::Health::Blocked);
+    if blocked.is_empty() {
+        return Ok(None);
+    }
+    let snapshots = client.snapshots().await?.into_iter().filter(|snapshot| snapshot.directory().0 == export.root);
+    let former =
+        BTreeSet::from_iter(snapshots.map(|snapshot| snapshot.path().to_string()).chain([export.path.clone()]));
+    let is_blocked = |schedule: &&SnapshotSchedule| blocked.iter().any(|status| status.name == schedule.name);
+    Ok(schedules.iter().filter(is_blocked).find(|schedule| former.contains(path_of(schedule))))
 }
 
 /// Creates, changes or deletes the share's schedule.
@@ -77,7 +101,7 @@ pub async fn save(page: &Page, export: &v1::Export, fields: &Fields) -> Result<S
     let path = path.ok_or_else(|| PageError::invalid("A schedule cannot name the directory of this share."))?;
     let client = page.client().await?;
     let schedules = client.snapshot_schedules().await?;
-    let existing = own_schedule(&schedules, export);
+    let existing = own_schedule(&client, &schedules, export).await?;
     if fields.text("frequency") == NEVER {
         if let Some(SnapshotSchedule { name, .. }) = existing {
             client.delete_snapshot_schedule(v1::DeleteScheduleRequest { name: name.clone() }).await?;
@@ -89,10 +113,10 @@ pub async fn save(page: &Page, export: &v1::Export, fields: &Fields) -> Result<S
         SnapshotSchedule {
             name: defaults::unused_name(base, |name| schedules.iter().any(|other| other.name == name)),
             schedule: ScheduleSpec { timezone: page.zone_name().map(str::to_owned), ..ScheduleSpec::default() },
-            path: Some(path),
             ..SnapshotSchedule::default()
         }
     });
+    schedule.path = Some(path);
     let expression = chosen(fields, "frequency", &FREQUENCIES)?.map(str::to_owned);
     schedule.schedule.expression = expression.or(schedule.schedule.expression);
     schedule.retention = chosen(fields, "keep", &RETENTIONS)?.unwrap_or(schedule.retention);
@@ -108,7 +132,7 @@ pub async fn save(page: &Page, export: &v1::Export, fields: &Fields) -> Result<S
 pub async fn card(page: &Page, export: &v1::Export, submitted: &Fields) -> Result<Markup> {
     let client = page.client().await?;
     let schedules = client.snapshot_schedules().await?;
-    let schedule = own_schedule(&schedules, export);
+    let schedule = own_schedule(&client, &schedules, export).await?;
     let space = client.retained_space().await?;
     let is_whole = export.current_path == b"/"[..];
     let held = if is_whole { Some(&space.snapshot_bytes) } else { space.bytes_by_directory.get(&export.root) };
@@ -117,9 +141,17 @@ pub async fn card(page: &Page, export: &v1::Export, submitted: &Fields) -> Resul
         let link = html! { a href=(crate::pages::schedules::url(&schedule.name)) { (schedule.name) } };
         facts.push(("Schedule", html! { (link) ": " (ui::schedule(&schedule.schedule)) }));
         facts.push(("Keeps", html! { (schedule.retention.summary()) }));
+        if path_of(schedule).as_bytes() != export.current_path && !export.current_path.is_empty() {
+            let advice = " The folder has been renamed. Save the schedule to continue with the new name.";
+            facts.push(("State", html! { (ui::badge(Tone::Warn, "stopped")) (advice) }));
+        }
     }
     let body = html! {
-        p.muted { "These snapshots cover only this share, and hold no space for other files." }
+        @if is_whole {
+            p.muted { "This share has all files, so these are the snapshots and the schedule of the whole cluster." }
+        } @else {
+            p.muted { "These snapshots cover only this share, and hold no space for other files." }
+        }
         (ui::facts(&facts))
         (ui::measurement(&space, page.now()))
         @if page.may("Schedules/Create") && !export.current_path.is_empty() { (schedule_form(page, export, schedule, submitted)) }

@@ -158,7 +158,7 @@ fn promotion_without_the_bucket_is_completed_by_an_adoption() {
         let (mut first_site, first, bucket) = start_primary(1);
         first.all_ok(&[
             "user create guest --role viewer --output DIR/guest",
-            "snapshot schedule create yearly --schedule @yearly",
+            "snapshot schedule create yearly --path /data --schedule @yearly",
             "backup run p",
         ]);
         let (_second_site, second) = start_standby(&first);
@@ -166,7 +166,7 @@ fn promotion_without_the_bucket_is_completed_by_an_adoption() {
         bucket.refuse(|_| Some(Refusal::Unavailable));
         third.all_ok(&["cluster promote --no-adopt", "fs mkdir /data/new"]);
         second.all_ok(&["cluster promote --no-adopt", "fs mkdir /data/new", "user show guest"]);
-        assert_eq!(second.rows("snapshot schedule list").len(), 1);
+        assert_eq!(second.json("snapshot schedule list")["path"], "/data");
         assert!(!has_alert(&second, "repo kit"), "only an adoption helps");
         let lins = [&second, &third].map(|cli| cli.json("fs stat /data/new")["lin"].as_u64().unwrap());
         assert!(lins[0] > 1 << 38 && lins[0].abs_diff(lins[1]) > 1 << 20, "{lins:?}");

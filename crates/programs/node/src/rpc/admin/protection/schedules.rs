@@ -80,6 +80,12 @@ impl Schedules for AdminService {
         }
         if new.path != current.path {
             self.check_directory(&new).await?;
+            if new.retention != Retention::default() {
+                wire::warning::add(text!(
+                    "its snapshots of {} will expire as new ones are taken. To keep them, lock them, or delete the schedule and create another",
+                    Span::path(current.path.as_deref().unwrap_or("/")),
+                ));
+            }
         }
         let update = ScheduleOperation::Update(SnapshotSchedule { modified, ..new });
         self.daemon.member()?.state.propose_for(principal, Operation::Schedule(update)).await?;
