@@ -49,6 +49,12 @@ class Cluster:
         for number in range(founders + 1, self.nodes + 1):
             self.cli("cluster", "join", self.cli("cluster", "token").strip(), node=number)
 
+    def snapshot_unrelated_directory(self):
+        """Leaves a snapshot of a directory that is gone. It covers none of a suite's files, and so must change no result."""
+        self.cli("fs", "mkdir", "/unrelated")
+        self.cli("snapshot", "create", "unrelated", "--path", "/unrelated")
+        self.cli("fs", "rm", "-r", "/unrelated")
+
     def has_started(self, number):
         """Exits with the daemon's log if the daemon has exited, because callers delete its directory."""
         if (status := self.daemons[number - 1].poll()) is not None:
