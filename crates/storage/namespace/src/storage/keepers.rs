@@ -19,9 +19,9 @@ use types::{Lin, Revision, Snapshot, SnapshotId, SnapshotState};
 use crate::error::Result;
 use crate::schema::family::Family;
 use crate::schema::keys::{EntryKey, Key as _, KeyRange, LinkKey};
-use crate::schema::tables::{Links, Table as _, Versioned as _};
+use crate::schema::tables::{Inodes, Links, Table as _, Versioned as _};
 use crate::storage::database::Rows;
-use crate::storage::history::{ReadPoint, revision_of, split_history_key};
+use crate::storage::history::{ReadPoint, revision_of, split_history_key, version};
 use crate::storage::read::decode_key;
 use crate::storage::tree;
 
@@ -155,7 +155,7 @@ impl LiveSnapshots {
             return Ok(Keepers { lists, is_exact: true });
         }
         let lin: Lin = decode_key(row.family, row.key.get(..size_of::<Lin>()).unwrap_or_default())?;
-        let Some(stays) = self.stays(rows, walks, lin)? else {
+        let Some(stays) = self.stays(rows, walks, lin, Some(row))? else {
             return Ok(Keepers { lists: vec![within(&self.all, &row.lifetime)], is_exact: false });
         };
         let claiming = |claim: Claim, period: &Lifetime| self.by_claim.get(&claim).map(|list| within(list, period));
@@ -172,7 +172,7 @@ impl LiveSnapshots {
 
     /// Returns the roots of the directory snapshots that may cover an inode. It returns none if that is too expensive to find out.
     pub fn roots_above(&self, rows: &dyn Rows, walks: &mut Walks, lin: Lin) -> Result<Vec<Lin>> {
-        Ok(self.stays(rows, walks, lin)?.unwrap_or_default().iter().map(|stay| stay.root).collect())
+        Ok(self.stays(rows, walks, lin, None)?.unwrap_or_default().iter().map(|stay| stay.root).collect())
     }
 
     /// Shortens a period to start at its first snapshot. Returns `None` unless it has a directory snapshot.
@@ -182,7 +182,31 @@ impl LiveSnapshots {
         Some(Revision(first.0)..period.end)
     }
 
-    fn stays<'w>(&self, rows: &dyn Rows, walks: &'w mut Walks, lin: Lin) -> Result<Option<&'w [Stay]>> {
+    /// Returns `row` if it is the only link that a file has had in any directory snapshot. That saves most removals two seeks.
+    ///
+    /// Each change of a link writes the inode, and a LIN is at most the revision of its creation. So all other links of a file that
+    /// has one left have lived between those two revisions. An operation that has written the inode may not have removed its link yet.
+    fn sole_link(&self, rows: &dyn Rows, row: &RowVersion<'_>) -> Result<Option<LinkVersion>> {
+        if row.family != Links::HISTORY {
+            return Ok(None);
+        }
+        let key: LinkKey = decode_key(row.family, row.key)?;
+        let Some(inode) = version::<Inodes>(rows, ReadPoint::Head, &key.lin)? else { return Ok(None) };
+        let is_sole = inode.row.nlink == 1
+            && inode.revision < row.lifetime.end
+            && self.with_directory_snapshot(Revision(key.lin.0)..inode.revision).is_none()
+            && version::<Links>(rows, ReadPoint::Head, &key)?.is_some_and(|link| link.revision == row.lifetime.start);
+        Ok(is_sole.then_some(LinkVersion { parent: key.parent, lifetime: row.lifetime.start..NEVER }))
+    }
+
+    /// `row` is the row of the inode that is asked about, if any. It does not change the result.
+    fn stays<'w>(
+        &self,
+        rows: &dyn Rows,
+        walks: &'w mut Walks,
+        lin: Lin,
+        row: Option<&RowVersion<'_>>,
+    ) -> Result<Option<&'w [Stay]>> {
         if walks.stays.len() >= WALKS_MAX {
             walks.stays.clear();
         }
@@ -190,7 +214,8 @@ impl LiveSnapshots {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(unknown) => {
                 let mut walk = Walk { rows, links: 0 };
-                let stays = self.walk(&mut walk, lin)?;
+                let sole_link = row.map_or(Ok(None), |row| self.sole_link(rows, row))?;
+                let stays = self.walk(&mut walk, lin, sole_link)?;
                 walks.cost += walk.links;
                 unknown.insert(stays)
             }
@@ -200,7 +225,7 @@ impl LiveSnapshots {
 
     /// Each step up narrows the period to the lifetime of a link. So it ends, although two directories may each have been below
     /// the other.
-    fn walk(&self, walk: &mut Walk<'_>, lin: Lin) -> Result<Option<Vec<Stay>>> {
+    fn walk(&self, walk: &mut Walk<'_>, lin: Lin, mut sole_link: Option<LinkVersion>) -> Result<Option<Vec<Stay>>> {
         let mut stays = Vec::new();
         let mut pending = vec![(lin, Revision(0)..NEVER)];
         while let Some((below, period)) = pending.pop() {
@@ -208,7 +233,14 @@ impl LiveSnapshots {
             if self.by_claim.contains_key(&Claim::Tree(below)) {
                 stays.push(Stay { root: below, period: period.clone() });
             }
-            let links = if below == lin { walk.links(below)? } else { walk.links_of_directory(below, period.start)? };
+            let links = match sole_link.take() {
+                Some(link) => {
+                    walk.links += 1;
+                    vec![link]
+                }
+                None if below == lin => walk.links(below)?,
+                None => walk.links_of_directory(below, period.start)?,
+            };
             if walk.links > LINKS_MAX {
                 return Ok(None);
             }

@@ -150,6 +150,36 @@ fn diff_with_a_snapshot_of_a_new_or_removed_subdirectory_lists_nothing_beside_it
 }
 
 #[test]
+fn removing_files_that_have_never_moved_takes_no_seek_for_their_links() {
+    let seeks = |has_snapshot: bool| {
+        let (mut fixture, _) = Fixture::with_pool();
+        let [_, b] = ["a", "b"].map(|name| fixture.directory(Lin::ROOT, name));
+        ["first", "second"].into_iter().for_each(|name| _ = fixture.file(b, name));
+        if has_snapshot {
+            fixture.directory_snapshot("of a", "/a");
+        }
+        fixture.remove(b, "first").unwrap();
+        iterator_seeks(|| drop(fixture.remove(b, "second").unwrap()))
+    };
+    // A walk from the file's directory remains. One from the file would add two more.
+    assert!(seeks(true) <= seeks(false) + 3, "{} and {}", seeks(true), seeks(false));
+}
+
+#[test]
+fn link_that_a_snapshot_saw_counts_after_the_file_has_lost_it() {
+    let (mut fixture, session) = Fixture::with_pool();
+    let [a, b] = ["a", "b"].map(|name| fixture.directory(Lin::ROOT, name));
+    let lin = store(&mut fixture, session, b, 1, 1);
+    fixture.change(Change::Link { lin, parent: a, name: name("link") }).unwrap();
+    let snapshot = fixture.directory_snapshot("of a", "/a");
+    fixture.remove(a, "link").unwrap();
+    fixture.remove(b, "file").unwrap();
+    finish_deferred_work(&mut fixture);
+    assert_eq!(fixture.view().at_covered(snapshot).unwrap().extents(lin, 0, 9).unwrap().len(), 1);
+    fixture.check();
+}
+
+#[test]
 fn deciding_on_a_row_reads_few_others_among_3000_snapshots() {
     let (mut fixture, session) = Fixture::with_pool();
     let homes = fixture.directory(Lin::ROOT, "homes");
