@@ -186,6 +186,8 @@ impl Transaction<'_> {
             self.remember_directory(entry.lin)?;
             self.end_quota(entry.lin)?;
             self.drop_leases_on(entry.lin)?;
+        } else if inode.row.nlink == 1 {
+            self.note_last_link(&inode, key.parent)?;
         }
         self.remove_entry(key, entry)?;
         let is_last = is_directory || inode.row.nlink == 1;

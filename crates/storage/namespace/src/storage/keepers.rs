@@ -19,9 +19,9 @@ use types::{Lin, Revision, Snapshot, SnapshotId, SnapshotState};
 use crate::error::Result;
 use crate::schema::family::Family;
 use crate::schema::keys::{EntryKey, Key as _, KeyRange, LinkKey};
-use crate::schema::tables::{Inodes, Links, Table as _, Versioned as _};
+use crate::schema::tables::{Links, Table as _, Versioned as _};
 use crate::storage::database::Rows;
-use crate::storage::history::{ReadPoint, revision_of, split_history_key, version};
+use crate::storage::history::{ReadPoint, revision_of, split_history_key};
 use crate::storage::read::decode_key;
 use crate::storage::tree;
 
@@ -71,11 +71,19 @@ struct Stay {
     period: Lifetime,
 }
 
+/// The only link that a file has had in any directory snapshot. The file was below a root whenever its directory was.
+#[derive(Clone, Copy)]
+pub struct SoleLink {
+    pub file: Lin,
+    pub parent: Lin,
+}
+
 /// The results of recent walks. They hold until a snapshot is taken or deleted.
 #[derive(Default)]
 pub struct Walks {
     /// `None` if the walk exceeded [`LINKS_MAX`].
     stays: BTreeMap<Lin, Option<Vec<Stay>>>,
+    sole_link: Option<SoleLink>,
     /// The links that they have read, for the caller to take. It depends on the rows alone, and on no cache.
     pub cost: usize,
 }
@@ -155,7 +163,7 @@ impl LiveSnapshots {
             return Ok(Keepers { lists, is_exact: true });
         }
         let lin: Lin = decode_key(row.family, row.key.get(..size_of::<Lin>()).unwrap_or_default())?;
-        let Some(stays) = self.stays(rows, walks, lin, Some(row))? else {
+        let Some(stays) = self.stays(rows, walks, lin)? else {
             return Ok(Keepers { lists: vec![within(&self.all, &row.lifetime)], is_exact: false });
         };
         let claiming = |claim: Claim, period: &Lifetime| self.by_claim.get(&claim).map(|list| within(list, period));
@@ -172,7 +180,7 @@ impl LiveSnapshots {
 
     /// Returns the roots of the directory snapshots that may cover an inode. It returns none if that is too expensive to find out.
     pub fn roots_above(&self, rows: &dyn Rows, walks: &mut Walks, lin: Lin) -> Result<Vec<Lin>> {
-        Ok(self.stays(rows, walks, lin, None)?.unwrap_or_default().iter().map(|stay| stay.root).collect())
+        Ok(self.stays(rows, walks, lin)?.unwrap_or_default().iter().map(|stay| stay.root).collect())
     }
 
     /// Shortens a period to start at its first snapshot. Returns `None` unless it has a directory snapshot.
@@ -182,40 +190,26 @@ impl LiveSnapshots {
         Some(Revision(first.0)..period.end)
     }
 
-    /// Returns `row` if it is the only link that a file has had in any directory snapshot. That saves most removals two seeks.
+    /// Spares a file that is about to lose its only link a walk of its own, if no directory snapshot can have seen another link.
     ///
-    /// Each change of a link writes the inode, and a LIN is at most the revision of its creation. So all other links of a file that
-    /// has one left have lived between those two revisions. An operation that has written the inode may not have removed its link yet.
-    fn sole_link(&self, rows: &dyn Rows, row: &RowVersion<'_>) -> Result<Option<LinkVersion>> {
-        if row.family != Links::HISTORY {
-            return Ok(None);
+    /// Each change of a link writes the inode, and a LIN is at most the revision of its creation. So all other links have lived
+    /// between that revision and `written`, the revision of the inode's row.
+    pub fn note_last_link(&self, walks: &mut Walks, link: SoleLink, written: Revision) {
+        if self.with_directory_snapshot(Revision(link.file.0)..written).is_none() {
+            walks.sole_link = Some(link);
         }
-        let key: LinkKey = decode_key(row.family, row.key)?;
-        let Some(inode) = version::<Inodes>(rows, ReadPoint::Head, &key.lin)? else { return Ok(None) };
-        let is_sole = inode.row.nlink == 1
-            && inode.revision < row.lifetime.end
-            && self.with_directory_snapshot(Revision(key.lin.0)..inode.revision).is_none()
-            && version::<Links>(rows, ReadPoint::Head, &key)?.is_some_and(|link| link.revision == row.lifetime.start);
-        Ok(is_sole.then_some(LinkVersion { parent: key.parent, lifetime: row.lifetime.start..NEVER }))
     }
 
-    /// `row` is the row of the inode that is asked about, if any. It does not change the result.
-    fn stays<'w>(
-        &self,
-        rows: &dyn Rows,
-        walks: &'w mut Walks,
-        lin: Lin,
-        row: Option<&RowVersion<'_>>,
-    ) -> Result<Option<&'w [Stay]>> {
+    fn stays<'w>(&self, rows: &dyn Rows, walks: &'w mut Walks, lin: Lin) -> Result<Option<&'w [Stay]>> {
         if walks.stays.len() >= WALKS_MAX {
             walks.stays.clear();
         }
+        let lin = walks.sole_link.filter(|link| link.file == lin).map_or(lin, |link| link.parent);
         let stays = match walks.stays.entry(lin) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(unknown) => {
                 let mut walk = Walk { rows, links: 0 };
-                let sole_link = row.map_or(Ok(None), |row| self.sole_link(rows, row))?;
-                let stays = self.walk(&mut walk, lin, sole_link)?;
+                let stays = self.walk(&mut walk, lin)?;
                 walks.cost += walk.links;
                 unknown.insert(stays)
             }
@@ -225,7 +219,7 @@ impl LiveSnapshots {
 
     /// Each step up narrows the period to the lifetime of a link. So it ends, although two directories may each have been below
     /// the other.
-    fn walk(&self, walk: &mut Walk<'_>, lin: Lin, mut sole_link: Option<LinkVersion>) -> Result<Option<Vec<Stay>>> {
+    fn walk(&self, walk: &mut Walk<'_>, lin: Lin) -> Result<Option<Vec<Stay>>> {
         let mut stays = Vec::new();
         let mut pending = vec![(lin, Revision(0)..NEVER)];
         while let Some((below, period)) = pending.pop() {
@@ -233,14 +227,7 @@ impl LiveSnapshots {
             if self.by_claim.contains_key(&Claim::Tree(below)) {
                 stays.push(Stay { root: below, period: period.clone() });
             }
-            let links = match sole_link.take() {
-                Some(link) => {
-                    walk.links += 1;
-                    vec![link]
-                }
-                None if below == lin => walk.links(below)?,
-                None => walk.links_of_directory(below, period.start)?,
-            };
+            let links = if below == lin { walk.links(below)? } else { walk.links_of_directory(below, period.start)? };
             if walk.links > LINKS_MAX {
                 return Ok(None);
             }

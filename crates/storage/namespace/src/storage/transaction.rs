@@ -21,7 +21,8 @@ use crate::storage::database::{Database, Direction, Pairs, Rows};
 use crate::storage::event_cache::EventCache;
 use crate::storage::hasher::RowHasher;
 use crate::storage::history::history_key;
-use crate::storage::keepers::{LiveSnapshots, RowVersion, Walks, within};
+use crate::storage::inode::Inode;
+use crate::storage::keepers::{LiveSnapshots, RowVersion, SoleLink, Walks, within};
 use crate::storage::meta::{CONSISTENCY_CHECK_KEY, PROGRESS_KEY};
 use crate::storage::overlay::Overlay;
 use crate::storage::read::{Read as _, count};
@@ -366,6 +367,13 @@ impl<'a> Transaction<'a> {
         let keeper = live.newest_keeper(&self.overlay, &mut self.walks, row);
         self.budget.charge(std::mem::take(&mut self.walks.cost));
         keeper
+    }
+
+    /// See [`LiveSnapshots::note_last_link`].
+    pub fn note_last_link(&mut self, file: &Inode, parent: Lin) -> Result<()> {
+        let link = SoleLink { file: file.lin, parent };
+        loaded(&mut self.snapshots, &self.overlay)?.note_last_link(&mut self.walks, link, file.attributes().revision);
+        Ok(())
     }
 
     /// Returns the newest live snapshot, whatever it covers.
