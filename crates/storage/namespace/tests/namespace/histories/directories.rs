@@ -3,17 +3,22 @@
 use std::collections::BTreeSet;
 
 use namespace::{ChangeFlags, Failure, Family, Need, View};
-use types::{Credentials, Export, Lin, OperationError, SnapshotRoot};
+use types::{FileKind, Lin, OperationError, SnapshotRoot};
 
 use super::History;
-use crate::model::{ModelSnapshot, read_inode};
+use crate::model::{Model, ModelSnapshot, User, read_inode};
 
 impl History {
     pub(super) fn compare_directory_snapshots(&mut self, view: &View) {
         let live: Vec<_> = self.model.live().collect();
         for taken in &live {
-            let Some(root) = &taken.snapshot.root else { continue };
             let then = view.at_covered(taken.snapshot.id).unwrap();
+            // One user is in the group of new inodes, and one is not.
+            for gid in [8, 77] {
+                let reads = resolve_as(User { gid }, &then, &self.model, taken);
+                self.user_reads.extend(reads.into_iter().filter(|_| taken.snapshot.root.is_some()));
+            }
+            let Some(root) = &taken.snapshot.root else { continue };
             assert!(is_not_covered(view.at(taken.snapshot.id)));
             compare_path(&then, taken, root);
             self.covered += compare_inodes(&then, taken, root);
@@ -51,6 +56,51 @@ fn is_not_covered<T>(result: Result<T, Failure>) -> bool {
     matches!(result, Err(Failure::Rejected(OperationError::NotCovered { .. })))
 }
 
+/// What became of a user's attempt to use an inode below the root of a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum UserRead {
+    Allowed,
+    AllowedAfterRemoval,
+    DeniedThen,
+    ClosedSince,
+}
+
+/// Follows every path of a snapshot from `/` name by name, as far as a user may. Whatever the user may use must have its content.
+fn resolve_as(user: User, then: &View, model: &Model, taken: &ModelSnapshot) -> BTreeSet<UserRead> {
+    let subject = user.subject();
+    let above = taken.snapshot.root.as_ref().map_or(&[][..], |root| &root.ancestors);
+    let mut reads = BTreeSet::new();
+    let mut pending = vec![Lin::ROOT];
+    while let Some(lin) = pending.pop() {
+        let inode = &taken.whole.0[&lin];
+        let read = match (user.may_use(inode), model.is_still_open(user, taken, lin)) {
+            (false, _) => UserRead::DeniedThen,
+            (true, false) => UserRead::ClosedSince,
+            (true, true) if model.head.is_named(lin) => UserRead::Allowed,
+            (true, true) => UserRead::AllowedAfterRemoval,
+        };
+        reads.extend((!above.contains(&lin)).then_some(read));
+        let need = if inode.kind == FileKind::Directory { Need::Search } else { Need::Read };
+        match (then.authorize(&subject, lin, need), read) {
+            (Ok(()), UserRead::Allowed | UserRead::AllowedAfterRemoval) => {}
+            (
+                Err(Failure::Rejected(OperationError::AccessDenied { .. })),
+                UserRead::DeniedThen | UserRead::ClosedSince,
+            ) => continue,
+            (result, _) => {
+                panic!("{user:?} uses {lin} in snapshot {}: {result:?} instead of {read:?}", taken.snapshot.id)
+            }
+        }
+        assert!(above.contains(&lin) || read_inode(then, lin) == **inode);
+        for (name, child) in &inode.entries {
+            let is_shown = taken.tree.0.contains_key(child) && taken.links(*child).contains(&(lin, name.clone()));
+            assert_eq!(then.lookup(lin, name).ok().map(|entry| entry.lin), is_shown.then_some(*child));
+            pending.extend(is_shown.then_some(*child));
+        }
+    }
+    reads
+}
+
 /// The directories above the root lead to it, and show nothing else.
 fn compare_path(then: &View, taken: &ModelSnapshot, root: &SnapshotRoot) {
     let mut directory = Lin::ROOT;
@@ -75,8 +125,7 @@ fn compare_path(then: &View, taken: &ModelSnapshot, root: &SnapshotRoot) {
 /// Asks for every inode of that time by its number, as a forged file handle would. Returns the number that are covered.
 fn compare_inodes(then: &View, taken: &ModelSnapshot, root: &SnapshotRoot) -> usize {
     let covered = taken.whole.at_and_below(root.lin);
-    let user =
-        Export { root: Lin::ROOT, ..Export::default() }.subject(Credentials { uid: 77, gid: 77, groups: Vec::new() });
+    let user = User { gid: 77 }.subject();
     for (&lin, inode) in taken.whole.0.iter().filter(|(lin, _)| !root.ancestors.contains(lin)) {
         let is_missing = |result| matches!(result, Err(Failure::Rejected(OperationError::NoInode { .. })));
         let is_hidden = is_missing(then.authorize(&user, lin, Need::Attributes));
@@ -86,9 +135,7 @@ fn compare_inodes(then: &View, taken: &ModelSnapshot, root: &SnapshotRoot) -> us
             continue;
         }
         assert_eq!(read_inode(then, lin), **inode, "{lin} in snapshot {}", taken.snapshot.id);
-        let mut links = taken.whole.links(lin);
-        links.retain(|(parent, _)| lin == root.lin || covered.contains(parent));
-        assert_eq!(BTreeSet::from_iter(then.links(lin).unwrap()), links, "the links of {lin}");
+        assert_eq!(BTreeSet::from_iter(then.links(lin).unwrap()), taken.links(lin), "the links of {lin}");
     }
     covered.len()
 }

@@ -12,7 +12,7 @@ mod directories;
 mod leases;
 mod requests;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use namespace::{LEASE_TICKS, Store};
 use runtime::Seed;
@@ -21,6 +21,7 @@ use types::{
     SessionId, SnapshotId, Timestamp,
 };
 
+use self::directories::UserRead;
 use crate::fixture::Fixture;
 use crate::model::{ByteSource, Model, OperationResult};
 
@@ -40,6 +41,7 @@ fn random_histories_match_model() {
     let mut removed = 0;
     let mut has_leased = false;
     let mut covered = 0;
+    let mut user_reads = BTreeSet::new();
     for (count, seed) in (1_u64..).zip(testkit::seeds(SEEDS)) {
         let mut history = History::new(seed);
         (0..testkit::steps(STEPS)).for_each(|step| history.step(step));
@@ -48,12 +50,15 @@ fn random_histories_match_model() {
         removed += history.removed;
         has_leased |= history.has_leases;
         covered += history.covered;
-        let has_seen_all = unlinked > 0 && removed > 0 && has_leased && covered > 100;
+        user_reads.append(&mut history.user_reads);
+        let has_seen_all = unlinked > 0 && removed > 0 && has_leased && covered > 100 && user_reads.len() == 4;
         if testkit::uses_fixed_seeds() && count >= HISTORIES_MIN && has_seen_all {
             break;
         }
     }
     println!("unlinked but open: {unlinked} files, {removed} directories; {covered} inodes in directory snapshots");
+    println!("users in directory snapshots: {user_reads:?}");
+    assert!(user_reads.len() == 4 || !testkit::uses_fixed_seeds(), "an outcome of a user's read is missing");
     assert!((unlinked > 0 && removed > 0) || !testkit::uses_fixed_seeds(), "no unlinked inode was kept open");
 }
 
@@ -80,6 +85,8 @@ struct History {
     removed: u64,
     /// Inodes that comparisons have read from directory snapshots.
     covered: usize,
+    /// The outcomes that users have had in directory snapshots.
+    user_reads: BTreeSet<UserRead>,
     /// The leader's clock in seconds.
     clock: i64,
 }
@@ -104,6 +111,7 @@ impl History {
             unlinked: 0,
             removed: 0,
             covered: 0,
+            user_reads: BTreeSet::new(),
             clock: fixture.next_time().seconds,
             fixture,
         }

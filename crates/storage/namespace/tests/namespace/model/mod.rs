@@ -3,6 +3,7 @@
 //! A file is a list of bytes and a snapshot is a copy of the tree, so the model is too simple to share the store's
 //! bugs.
 
+mod access;
 mod audit;
 mod leases;
 mod rows;
@@ -11,6 +12,7 @@ mod time;
 mod tree;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use namespace::{LEASE_TICKS, View};
 use types::{
@@ -18,6 +20,7 @@ use types::{
     ReplicaOperation, ReplicaSet, RequestKey, Revision, SessionId, SnapshotId, Timestamp,
 };
 
+pub use access::User;
 pub use audit::AuditModel;
 pub use leases::Leases;
 pub use snapshots::ModelSnapshot;
@@ -39,6 +42,8 @@ pub struct Model {
     pub time: StateTime,
     pub ticks: u64,
     pub head: Tree,
+    /// Each inode without a name, as it was just before it lost its last one.
+    pub removed: BTreeMap<Lin, Arc<Inode>>,
     pub snapshots: BTreeMap<SnapshotId, ModelSnapshot>,
     pub sessions: BTreeMap<SessionId, Session>,
     /// Open handles.
@@ -76,6 +81,7 @@ impl Model {
             time: StateTime::of(view),
             ticks: 0,
             head: Tree::new(),
+            removed: BTreeMap::new(),
             snapshots: BTreeMap::new(),
             sessions: BTreeMap::from([(session, first)]),
             handles: BTreeSet::new(),
@@ -150,6 +156,10 @@ impl Model {
             (self.head, self.published) = (head, published);
             self.placed.retain(|block, _| self.published.contains(block));
         } else {
+            let named = self.head.at_and_below(Lin::ROOT);
+            for (lin, inode) in head.0.into_iter().filter(|(lin, _)| !named.contains(lin)) {
+                self.removed.entry(lin).or_insert(inode);
+            }
             self.open_for_stand_ins();
             let held = self.handles.iter().map(|(_, lin)| *lin).collect();
             self.head.delete_unreferenced(&held);

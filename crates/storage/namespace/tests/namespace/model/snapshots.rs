@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use types::{
-    BlockId, FileKind, Lin, OperationError, Outcome, RecordKind, RelativePath, SessionId, Snapshot, SnapshotId,
+    BlockId, FileKind, Lin, Name, OperationError, Outcome, RecordKind, RelativePath, SessionId, Snapshot, SnapshotId,
     SnapshotRoot, SnapshotState, UseKind,
 };
 
@@ -22,6 +22,19 @@ pub struct ModelSnapshot {
     pub whole: Tree,
     /// Bounds on the deadlist size. Once the snapshot is dying, only its own steps change it.
     pub rows: RangeInclusive<u64>,
+}
+
+impl ModelSnapshot {
+    /// Returns the links of an inode that the snapshot shows.
+    pub fn links(&self, lin: Lin) -> BTreeSet<(Lin, Name)> {
+        let mut links = self.whole.links(lin);
+        if let Some(root) = self.snapshot.root.as_ref().filter(|root| lin != root.lin && !root.ancestors.contains(&lin))
+        {
+            let covered = self.whole.at_and_below(root.lin);
+            links.retain(|(parent, _)| covered.contains(parent));
+        }
+        links
+    }
 }
 
 impl Model {
