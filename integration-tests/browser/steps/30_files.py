@@ -141,9 +141,13 @@ def restore_from_snapshot(b, snapshot):
     b.fill("[name=destination]", "/archive")
     b.press("Start restore")
     b.expect("The destination exists")
+    b.fill("[name=existing]", "skip")
+    b.press("Start restore")
+    b.expect("succeeded")
+    b.goto(f"/restores/new?{snapshot}path=/archive")
     b.fill("[name=destination]", "/copies/archive")
     b.press("Start restore")
-    b.expect("259 files, 4 directories, 1 symbolic link")
+    b.expect("259 files, 4 folders, 1 symbolic link")
     b.expect("succeeded")
     assert cat(b, "/copies/archive/disk.img") == SPARSE
 
@@ -188,6 +192,21 @@ def restore_while_tiering(b, backup):
     assert len(names(b)) == len(HOSTILE) and b.text(".crumbs").endswith("path=x.restored")
 
 
+def upload_and_move(b):
+    b.goto("/files?path=/copies")
+    b.press("Upload")
+    b.upload("input[type=file]", b.tmp / "archive/report.pdf")
+    b.shot("files-upload")
+    b.press("Upload files")
+    b.click(row(b, "report.pdf") + " a[href^='/files/move']")
+    b.fill("[name=path]", "/limited")
+    b.shot("files-move")
+    b.press("Continue")
+    b.shot("files-move-preview")
+    b.press("Move")
+    assert cat(b, "/limited/report.pdf") == REPORT
+
+
 def roles(b, backup):
     b.login("operator")
     b.goto(f"/files?{backup}path=/archive")
@@ -228,6 +247,7 @@ def run(b):
 
     restore_from_backup(b)
     restore_from_snapshot(b, snapshot)
+    upload_and_move(b)
     failing_site(b, backup)
     restore_while_tiering(b, backup)
     b.goto("/restores")
@@ -236,6 +256,12 @@ def run(b):
 
     b.goto("/files?path=/archive/empty")
     b.press("Delete")
+    b.shot("files-delete")
+    b.fill("main [name=snapshot]", False)
+    b.fill("main [name=confirm]", "confirm")
+    b.press("Delete folder")
+    b.expect("Deleted /archive/empty")
+    b.goto("/files?path=/archive")
     assert "empty" not in names(b) and "many" in names(b)
     b.goto("/snapshots")
     b.click("tbody a.danger")

@@ -44,19 +44,23 @@ def people(b):
 
 def import_users(b):
     table = b.tmp / "staff.csv"
-    rows = 'Name;Full name;Groups\r\njo;"Müller; Jo";staff legal\r\n'
+    rows = 'Name;Full name;Groups\r\njo;"Müller; Jo";"staff, Legal Team"\r\n'
     table.write_text(rows + "ann;Ann Lee;\r\n", encoding="utf-8-sig")
     b.goto("/users")
     b.press("Import from CSV")
     b.upload("input[type=file]", table)
-    rejected(b, "Import users", 'Row 3: user "ann" already exists')
+    rejected(b, "Preview", 'Row 3: user "ann" already exists')
     b.shot("users-import")
     table.write_text(rows, encoding="cp1252")
     b.upload("input[type=file]", table)
-    rejected(b, "Import users", "not in UTF-8")
+    rejected(b, "Preview", "not in UTF-8")
     table.write_text(rows, encoding="utf-8-sig")
     b.upload("input[type=file]", table)
-    b.press("Import users")
+    b.press("Preview")
+    b.expect("legal-team new", "main table")
+    assert b.run("user", "show", "jo").returncode != 0
+    b.shot("users-import-preview")
+    b.press("Create these users")
     b.expect("Müller; Jo", "main table")
     b.cli("user", "update", "jo", "--full-name", "Jo Lee")
     b.press("jo")
@@ -82,10 +86,10 @@ def folder(b):
     fill(b, owner="nemo")
     b.press("Change owner")
     b.expect("nemo", "form .rejection")
-    fill(b, owner="jo", owning_group="legal")
+    fill(b, owner="jo", owning_group="legal-team")
     b.press("Change owner")
     b.goto("/files?path=/team")
-    b.expect("jo:legal", "main table")
+    b.expect("jo:legal-team", "main table")
     b.cli("fs", "rm", "-r", "/team/Büro")
 
 

@@ -22,7 +22,7 @@ def run(b):
 
     b.press("Nodes")
     b.expect("up")
-    b.expect("leader")
+    assert not any(word in b.text("main") for word in ("Rank", "Role", "Placement groups"))
     b.shot("nodes")
 
     b.run("snapshot", "create", HOSTILE)

@@ -472,7 +472,9 @@ fn obstacles_are_reported_and_recovery_brings_shares_back() {
     let cli = with_password(&lost.cli(1), "a long password");
     cli.ok("user create ada --role admin --output DIR/ada");
     let remote = lost.cli_without_cluster().with_variables(&[("HOLDFAST_SMB_PASSWORD", "a long password".to_owned())]);
-    remote.fails("--config DIR/ada/config.toml smb join example.org --user me", "may not join a domain");
+    let join = "--config DIR/ada/config.toml smb join elsewhere.invalid --user me";
+    remote.fails(join, "not a DNS search domain of the node");
+    remote.fails(&format!("{join} --server 192.0.2.9"), "may not name a domain controller");
     remote.ok(&format!("--config DIR/ada/config.toml address create {ADDRESS}"));
     let webhook = Webhook::subscribe(&cli, "hook");
     let other_smbd = std::net::TcpListener::bind("0.0.0.0:445").unwrap();
@@ -614,8 +616,10 @@ fn share_fails_over_with_its_address() {
     lan.cluster.node(3).start().unwrap();
     lan.cluster.wait_until_ready().unwrap();
     let cli = with_password(&lan.cluster.cli(1), "sécret number one");
-    cli.all_ok(&["fs mkdir -m 777 /office", "user create ann", CREATE_V6]);
+    cli.all_ok(&["fs mkdir -m 777 /office", "user create ann"]);
     cli.ok("export create office /office --smb --clients 2001:db8::100");
+    let depends_on_one_node = || cli.run("status").text().contains("holdfast address create ADDRESS --take-shares");
+    eventually("the warning", depends_on_one_node);
     let ann = Share { dir: &dir, address: V6, name: "office", login: ANN };
     wait_until_served(&cli, "office");
 
@@ -623,7 +627,7 @@ fn share_fails_over_with_its_address() {
     lan.cluster.node(1).signal(Signal::STOP).unwrap();
     let other = lan.cluster.cli(2);
     eventually("the outage", || other.json("export show office")["smb_problem"].to_string().contains("is down"));
-    other.ok(&format!("address update {V6} --take-shares"));
+    other.ok(&format!("{CREATE_V6} --take-shares"));
     ann.wait();
     let listing = other.run("fs open").assert_code(0);
     assert!(!listing.stderr.contains("node n1, which did not list"), "{listing}");
@@ -633,6 +637,7 @@ fn share_fails_over_with_its_address() {
     lan.cluster.wait_until_ready().unwrap();
     finish(connected, "mkdir kept");
     cli.ok("fs stat /office/kept");
+    eventually("the end of the warning", || !depends_on_one_node());
     eventually("the node without Samba to decline", || {
         cli.ok(&format!("address show {V6}")).contains("n3 cannot serve SMB")
     });

@@ -5,6 +5,7 @@ use std::fs;
 use testkit::cluster::{Cli, eventually};
 
 use super::{ADDRESS, DENIED, Share, finish, wait_until_served, with_password};
+use crate::console::protections::Session;
 
 /// Returns the owner and the mode of a file.
 fn ownership(cli: &Cli, path: &str) -> (u64, String) {
@@ -77,6 +78,9 @@ pub fn check_recycle_bins(cli: &Cli, [ann, bob, _]: [Share<'_>; 3]) {
     let version = format!("{}/docs/plan.txt", bob.versions("docs").pop().unwrap());
     assert_eq!(bob.read(&version), b"old");
     assert!(cli.ok("audit --files --path /rd/docs/plan.txt --action delete").contains("ann"));
+    let admin = Session::open(cli.ok("console").trim());
+    admin.expect("/", &["Show the recycle bins"]);
+    admin.expect("/recycle-bins", &["3 B", "/files/delete?path=/rd/Recycle%20Bin/ann"]);
     cli.ok("quota delete /rd");
     cli.ok("snapshot rollback bins /rd/docs --changed-by ann");
     assert_eq!(bob.read("docs/plan.txt"), b"old");
@@ -98,6 +102,20 @@ pub fn check_recycle_bins(cli: &Cli, [ann, bob, _]: [Share<'_>; 3]) {
     ann.ok(&format!("del staff/salaries; rename {} closed", in_bin("ann/staff")));
     bob.fails("get closed/salaries copy", DENIED);
 
+    // Whoever selects everything in the share, and deletes it, does not get the bins.
+    assert!(!ann.ok("ls").lines().any(|line| line.contains("Recycle Bin") && !line.contains("(2)")));
+
+    // A colleague's folder returns to the colleague.
+    bob.ok("mkdir project; mkdir project/draft; put old project/draft/text");
+    ann.ok(&format!("deltree project/draft; rename {} project/draft", in_bin("ann/project/draft")));
+    assert_eq!(ownership(cli, "/rd/project/draft"), ownership(cli, "/rd/project"));
+
+    // What is restored from a snapshot while it is in a bin is as open as it was.
+    cli.ok("snapshot create project");
+    bob.ok("del project/draft/text");
+    cli.run("snapshot restore project /rd/project --skip-existing").assert_stdout("1 added");
+    assert_eq!(ann.read("project/draft/text"), b"old");
+
     // Below another access list, the bin takes only what the user may delete.
     cli.ok("export create docs /rd/docs --allow user:ann=write --allow user:bob=read");
     let _ = bob.run("smbclient", &["-c", "del docs/kept"]);
@@ -105,11 +123,24 @@ pub fn check_recycle_bins(cli: &Cli, [ann, bob, _]: [Share<'_>; 3]) {
     ann.ok("del docs/kept");
     cli.ok(&["fs", "stat", "/rd/Recycle Bin/ann/docs/kept"]);
 
+    cli.ok("export create nested /rd/nested --allow user:ann=write");
+    ann.ok("put old nested/file; del nested/file");
+    cli.ok(&["fs", "stat", "/rd/Recycle Bin/ann/nested/file"]);
+
     // Previous Versions follow the permissions that a file has in the bin.
     let version = version.replace("plan.txt", "kept");
     assert_eq!(bob.read(&version), b"old");
     cli.ok(&["fs", "acl", "/rd/Recycle Bin/ann/docs/kept", "--only", "user:ann=write"]);
     bob.fails(&format!("get {version} copy"), DENIED);
+
+    cli.ok(&["snapshot", "create", "with-bins"]);
+    cli.ok(&["snapshot", "restore", "with-bins", "/rd/Recycle Bin", "--to", "/rd/project/Recycle Bin"]);
+    assert!(bob.ok("ls project/*").contains("Recycle Bin"), "only the share's own bins are unlisted");
+
+    // A snapshot can be listed although its bins are gone.
+    cli.all_ok(&["snapshot delete bins", "snapshot create full-bins"]);
+    cli.ok(&["fs", "rm", "-r", "--yes", "/rd/Recycle Bin"]);
+    assert!(bob.ok(&format!("ls {}/*", bob.versions("docs").pop().unwrap())).contains("docs"));
 
     cli.ok(&["export", "update", "Büro R&D", "--no-recycle-bin"]);
     ann.ok("del restored/plan.txt");

@@ -4,6 +4,7 @@ use std::fs;
 
 use testkit::cluster::{Cluster, eventually};
 
+use super::operations::MountedDisk;
 use super::protections::{Reply, Session, curl};
 use crate::support::runbooks::{stop, until_copies};
 
@@ -66,16 +67,16 @@ fn assert_status(reply: &Reply, status: u16, text: &str) {
 
 #[test]
 fn setup_links_lead_to_a_protected_cluster_and_its_recovery() {
-    let mut cluster = Cluster::start(3).unwrap();
+    let mut cluster = Cluster::start(4).unwrap();
     let link = check_only_the_newest_link_opens_the_form(&mut cluster);
     let admin = check_link_is_spent_with_the_password(&cluster, &link);
     follow_guide(&cluster, &admin);
 
     let joining = Link::create(&cluster, 2);
-    assert_status(&joining.submit("purpose=join&join_token=mistyped", &[]), 400, "invalid join token");
+    assert_status(&joining.submit("purpose=join&system_disk=on&join_token=mistyped", &[]), 400, "invalid join token");
     let token = cluster.cli(1).ok("cluster token").trim().to_owned();
     assert_status(
-        &joining.submit(&format!("purpose=join&join_token=holdfast+cluster+join+{token}"), &[]),
+        &joining.submit(&format!("purpose=join&system_disk=on&join_token=holdfast+cluster+join+{token}"), &[]),
         200,
         "has joined",
     );
@@ -90,6 +91,47 @@ fn setup_links_lead_to_a_protected_cluster_and_its_recovery() {
     cluster.cli(3).run("job wait restore-1").assert_stdout("the configuration is as of ");
     admin.expect("/users", &["Ann Müller", "bob"]);
     admin.expect("/exports", &["Büro"]);
+
+    let admin = Link::create(&cluster, 4).create_cluster("recover", "/guide/recovery");
+    let form = format!("unlock=passphrase&provider=file&url={}&rehearse=on", cluster.path("vault").display());
+    assert_status(&admin.upload("/recover", &format!("{form}&passphrase=mistaken")), 403, "passphrase");
+    let form = format!("{form}&passphrase={PASSWORD}");
+    assert_status(&admin.upload("/recover", &format!("{form}&at=2001-01-01T12:00")), 404, "2001-01-01");
+    admin.expect(&admin.upload("/recover", &form).between("location: ", '\r'), &["succeeded"]);
+    admin.expect("/exports", &["Büro"]);
+}
+
+#[test]
+fn joining_server_keeps_no_files_on_its_system_disk() {
+    let Some(disk) = MountedDisk::new() else { return testkit::skip("cannot mount a loop device") };
+    let cluster = Cluster::start(2).unwrap();
+    let cli = cluster.cli(1);
+    cli.all_ok(&["cluster init --bootstrap-expect 1", "cluster status --wait"]);
+    let form = format!("purpose=join&join_token={}", cli.ok("cluster token").trim());
+    let link = Link::create(&cluster, 2);
+    assert_status(&link.submit(&form, &[]), 400, "Choose the disks");
+    assert_status(&link.submit(&format!("{form}&disk.{}=on", disk.dir()), &[]), 200, "has joined");
+    eventually("the replacement", || {
+        let own = cli.rows("disk list").into_iter().filter(|row| row["name"] == "n2");
+        own.map(|row| row["directory"].clone()).eq([disk.dir()])
+    });
+}
+
+#[test]
+fn setup_link_outlasts_a_crash_before_the_password_is_stored() {
+    let mut cluster = Cluster::start(1).unwrap();
+    let link = Link::create(&cluster, 1);
+    // This is the state that such a crash leaves: the link's mark, and a cluster without a password.
+    cluster.cli(1).ok("cluster init --bootstrap-expect 1");
+    cluster.node(1).kill().unwrap();
+    let saved = cluster.path("n1/data/setup-link");
+    fs::write(&saved, fs::read_to_string(&saved).unwrap() + " bootstrapping").unwrap();
+    cluster.node(1).start().unwrap();
+    let login = cluster.cli(1).ok("console");
+    let link = Link { origin: login.split_once("/login").unwrap().0.to_owned(), ..link };
+    let reply = link.submit(&admin_values("new", "boss", PASSWORD), &[]);
+    Session::of_reply(&link.origin, &reply).expect("/users", &["New user"]);
+    assert_eq!(link.open().status, 401);
 }
 
 #[test]

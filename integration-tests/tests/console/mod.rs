@@ -1,5 +1,6 @@
 //! The web console: its pages in a real browser, and its protections at the level of HTTP.
 
+mod files;
 mod first_run;
 mod operations;
 mod passwords;

@@ -10,11 +10,11 @@ use testkit::cluster::Cluster;
 use super::protections::Session;
 
 /// A new ext4 file system on a loop device. It belongs to another user than the one who runs the nodes.
-struct MountedDisk(TempDir);
+pub struct MountedDisk(TempDir);
 
 impl MountedDisk {
     /// Returns `None` without the right to mount.
-    fn new() -> Option<Self> {
+    pub fn new() -> Option<Self> {
         // Nothing below /var/tmp is offered.
         let disk = Self(tempfile::tempdir_in("/tmp").unwrap());
         let script = "mkdir disk && truncate -s 16G image && mkfs.ext4 -q -J size=4 -E root_owner=1:1 image && \
@@ -23,7 +23,7 @@ impl MountedDisk {
         output.status.success().then_some(disk)
     }
 
-    fn dir(&self) -> String {
+    pub fn dir(&self) -> String {
         format!("{}/disk", self.0.path().display())
     }
 }

@@ -33,8 +33,8 @@ pub fn curl(url: &str, options: &[&str]) -> Reply {
 }
 
 pub struct Session {
-    origin: String,
-    cookie: String,
+    pub origin: String,
+    pub cookie: String,
     /// The form field with the CSRF token.
     pub csrf: String,
 }
@@ -65,10 +65,18 @@ impl Session {
         curl(&format!("{}{path}", self.origin), &[&["-b", self.cookie.as_str()][..], options].concat())
     }
 
+    /// Saves a response in a file, and returns whether it was complete and no error.
+    pub fn download(&self, path: &str, file: &std::path::Path) -> bool {
+        let mut curl = Command::new("curl");
+        curl.args(["-qsf", "--noproxy", "*", "-m", "60", "-b", &self.cookie, "-o"]).arg(file);
+        curl.arg(format!("{}{path}", self.origin)).status().unwrap().success()
+    }
+
     /// Submits the `name=value&...` of a form that can upload files. A value that starts with `@` names a file.
     pub fn upload(&self, path: &str, form: &str) -> Reply {
         let fields = std::iter::once(self.csrf.as_str()).chain(form.split('&'));
-        self.request(path, &Vec::from_iter(fields.flat_map(|field| ["-F", field])))
+        // Like a browser, it does not wait for `100 Continue`.
+        self.request(path, &Vec::from_iter(fields.flat_map(|field| ["-F", field]).chain(["-H", "Expect:"])))
     }
 
     /// Waits until a page contains all of `texts`.

@@ -64,11 +64,12 @@ impl<'a> Editor<'a> {
     }
 
     /// Creates several accounts and the groups that they lack, unless the response lists a problem.
-    pub async fn import(&self, accounts: Vec<v1::CreateAccountRequest>) -> Result<v1::ImportAccountsResponse> {
+    pub async fn import(&self, request: v1::ImportAccountsRequest) -> Result<v1::ImportAccountsResponse> {
+        let v1::ImportAccountsRequest { accounts, validate_only } = request;
         let catalog = self.read().await?;
         let check = move || catalog.check_import(&accounts).map(|response| (response, accounts));
         let (response, accounts) = runtime::blocking(check).await?;
-        if !response.problems.is_empty() {
+        if validate_only || !response.problems.is_empty() {
             return Ok(response);
         }
         for name in &response.new_groups {

@@ -49,7 +49,7 @@ impl Accounts for AccountsService {
         request: Request<v1::ImportAccountsRequest>,
     ) -> RpcResult<v1::ImportAccountsResponse> {
         let editor = Editor::new(self.0.context()?, &request)?;
-        Ok(Response::new(Box::pin(editor.import(request.into_inner().accounts)).await?))
+        Ok(Response::new(Box::pin(editor.import(request.into_inner())).await?))
     }
 
     async fn update_account(&self, request: Request<v1::UpdateAccountRequest>) -> RpcResult<v1::UserAccount> {

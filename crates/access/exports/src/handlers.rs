@@ -283,6 +283,9 @@ fn warn_of_idle_settings(export: &Export) {
     if export.smb_address.is_none() && (export.homes || export.recycle_bin.is_some()) {
         wire::warning::add("homes and recycle bins have no effect until the export is served over SMB");
     }
+    if export.home_quota.is_some() && !export.homes {
+        wire::warning::add("the default quota of homes has no effect until the export has homes");
+    }
 }
 
 /// Returns a warning if the access list of an export's directory will go on binding the clients of an export above it.

@@ -1,14 +1,14 @@
-//! Exports and the permissions of files: the `Exports` and `Permissions` gRPC services.
+//! Exports and the permissions of files: the `Exports`, `Permissions` and `Trees` gRPC services.
 //!
 //! An export is a record that makes a directory available to mounts, NFS and SMB. The directory's access list says who may use it,
 //! and the ACLs of the files restrict that further.
 //!
 //! | module | responsibility |
 //! | --- | --- |
-//! | `handlers`, `permissions` | the `Exports` and the `Permissions` service |
+//! | `handlers`, `permissions`, `trees` | the services; the last has the job that deletes a tree, and the handover of a home |
 //! | `lists` | setting access lists, deriving them from ACLs, and describing them to mounts |
 //! | `acl` | reading, explaining and editing ACLs, and the job that edits a whole tree |
-//! | `homes`, `recycle` | the checks of an export with homes; the task that empties recycle bins |
+//! | `homes`, `recycle` | finding and checking homes, and their default quota; finding and emptying recycle bins |
 
 mod acl;
 mod handlers;
@@ -17,6 +17,7 @@ mod lists;
 mod permissions;
 mod recycle;
 mod snapshots;
+mod trees;
 
 use std::sync::Arc;
 
@@ -28,8 +29,10 @@ use types::ClusterId;
 
 pub use self::acl::EditTree;
 pub use self::handlers::ExportsService;
+pub use self::homes::HomeLimiter;
 pub use self::permissions::PermissionsService;
 pub use self::recycle::BinEmptier;
+pub use self::trees::{DeleteTree, SnapshotExpirer, TreesService};
 
 /// A result whose error is a [`cluster::ClusterError`], unless it names another.
 type Result<T, E = cluster::ClusterError> = std::result::Result<T, E>;
@@ -46,7 +49,7 @@ pub struct ExportContext {
     pub address: String,
     /// The handles of the file services, for admitting a client to an export and for checking metadata space.
     pub files: Arc<FileContext>,
-    /// Starts the jobs that change the ACLs of a tree.
+    /// Starts the jobs that change the ACLs of a tree, or delete it.
     pub jobs: Jobs,
     /// The SMB servers, which must apply a change of a share before its request returns.
     pub smb: smb::Smb,

@@ -68,6 +68,13 @@ impl Permissions for PermissionsService {
         let report = acl::read(context, move |view, directory| report::check_access(view, &directory, &path, &user));
         Ok(Response::new(report.await?))
     }
+
+    async fn preview_move(&self, request: Request<v1::PreviewMoveRequest>) -> RpcResult<v1::PreviewMoveResponse> {
+        let request = request.into_inner();
+        let preview =
+            acl::read(self.0.context()?, move |view, accounts| acl::moves::preview(view, &accounts, &request));
+        Ok(Response::new(preview.await?))
+    }
 }
 
 /// A request to change an ACL, with its path and names resolved.
@@ -138,7 +145,7 @@ fn parse_edit(directory: &Directory, request: &v1::SetAclRequest) -> Result<Edit
         }
         let uid = request.owner.as_ref().map(|name| directory.require_uid(name)).transpose()?;
         let gid = request.owning_group.as_ref().map(|name| directory.require_gid(name)).transpose()?;
-        edit.owner = Some(NewOwner { uid, gid });
+        edit.owner = Some(NewOwner { uid, gid, from: None });
     }
     match (edit.is_empty(), request.only.is_empty()) {
         (true, true) => Err(invalid_setting("name an entry to set or to remove").into()),

@@ -15,7 +15,7 @@ use types::{
 
 use crate::ExportContext;
 use crate::acl;
-use crate::homes::HOMES_MAX;
+use crate::homes::subdirectories;
 
 /// Between two passes. A quarter of the shortest retention is used if that is less.
 const INTERVAL_MAX: Duration = Duration::from_hours(1);
@@ -41,6 +41,8 @@ struct Bin {
 struct Cursor {
     directory: Lin,
     after: Option<Name>,
+    /// Whether nodes have created the directory and all above it in the bin. These may belong to other users than the bin does.
+    is_from_node: bool,
 }
 
 #[derive(Default)]
@@ -71,9 +73,22 @@ pub(crate) fn marked(view: &View, lin: Lin) -> Result<Option<Attributes>, Cluste
     Ok(mark.map(|_| view.attributes(lin)).transpose()?)
 }
 
-fn subdirectories(view: &View, lin: Lin) -> Result<Vec<Lin>, ClusterError> {
-    let entries = optional(view.read_directory(lin, None, HOMES_MAX))?.unwrap_or_default();
-    Ok(entries.into_iter().filter(|entry| entry.kind == FileKind::Directory).map(|entry| entry.lin).collect())
+/// Returns the root of each user's recycle bin in an export, whether or not that still keeps deleted files.
+pub(crate) fn bins_of(view: &View, export: &Export) -> Result<Vec<Attributes>, ClusterError> {
+    let mut bins = Vec::new();
+    for top in if export.homes { subdirectories(view, export.root)? } else { vec![export.root] } {
+        for root in parent_of_bins(view, top)?.map_or(Ok(Vec::new()), |parent| subdirectories(view, parent))? {
+            bins.extend(marked(view, root)?);
+        }
+    }
+    Ok(bins)
+}
+
+/// Returns the directory that holds the recycle bins of a share or a home, if there is one.
+pub(crate) fn parent_of_bins(view: &View, top: Lin) -> Result<Option<Lin>, ClusterError> {
+    let name = Name::new(Export::RECYCLE_BINS).map_err(types::OperationError::from)?;
+    let Some(entry) = optional(view.lookup(top, &name))? else { return Ok(None) };
+    Ok(marked(view, entry.lin)?.filter(|parent| parent.uid == 0).map(|parent| parent.lin))
 }
 
 impl Bin {
@@ -83,30 +98,28 @@ impl Bin {
         if view.is_recovering()? || view.time_jump().is_some() {
             return Ok(bins);
         }
-        let name = Name::new(Export::RECYCLE_BINS).map_err(types::OperationError::from)?;
         for export in view.records::<Export>()?.into_iter().map(|stored| stored.value) {
             let Some(retention) = export.recycle_bin.filter(|_| !export.read_only) else { continue };
-            for top in if export.homes { subdirectories(view, export.root)? } else { vec![export.root] } {
-                let Some(parent) = optional(view.lookup(top, &name))? else { continue };
-                if marked(view, parent.lin)?.is_none_or(|parent| parent.uid != 0) {
-                    continue;
-                }
-                for root in subdirectories(view, parent.lin)? {
-                    bins.extend(marked(view, root)?.map(|bin| Self { root, owner: bin.uid, retention }));
-                }
-            }
+            bins.extend(bins_of(view, &export)?.into_iter().map(|bin| Self {
+                root: bin.lin,
+                owner: bin.uid,
+                retention,
+            }));
         }
         Ok(bins)
     }
 
-    /// Removes as the owner, confined to the bin. So the cluster rejects the removal of what has been moved out meanwhile, or
-    /// what the owner has moved in without being allowed to delete it. The owner's undo brings the files back.
+    /// Each removal is confined to the bin, so the cluster rejects that of what has been moved out meanwhile. In a directory that
+    /// the owner has moved in, it is made as the owner, who may not have been allowed to delete its files. The owner's undo brings
+    /// the files back.
     async fn empty(self, context: &ExportContext) -> Result<(), ClusterError> {
-        let credentials = Credentials::new(self.owner, Credentials::NOBODY.gid);
-        let subject: Subject = Export { root: self.root, root_squash: false, ..Export::default() }.subject(credentials);
         let origin = Origin { uid: Some(self.owner), ..Origin::INTERNAL };
-        let mut pending = vec![Cursor { directory: self.root, after: None }];
+        let mut pending = vec![Cursor { directory: self.root, after: None, is_from_node: true }];
         while let Some(cursor) = pending.pop() {
+            let credentials =
+                Credentials::new(if cursor.is_from_node { 0 } else { self.owner }, Credentials::NOBODY.gid);
+            let subject: Subject =
+                Export { root: self.root, root_squash: false, ..Export::default() }.subject(credentials);
             let Page { removals, next } = acl::read(context, move |view, _| self.page(view, &cursor)).await?;
             pending.extend(next);
             if !removals.is_empty() {
@@ -118,12 +131,13 @@ impl Bin {
     }
 
     /// A move sets the `ctime` of a file, which is therefore no earlier than its deletion.
-    fn page(self, view: &View, Cursor { directory, after }: &Cursor) -> Result<Page, ClusterError> {
+    fn page(self, view: &View, cursor: &Cursor) -> Result<Page, ClusterError> {
+        let Cursor { directory, after, .. } = cursor;
         let has_passed = |since: Timestamp, period| since.plus(period) <= view.time_excluding_jumps(period);
         let exports = view.records::<Export>()?;
         let entries = optional(view.read_directory(*directory, after.as_ref(), PAGE_ENTRIES))?.unwrap_or_default();
         let mut page = Page::default();
-        let rest = |last: &namespace::DirectoryEntry| Cursor { directory: *directory, after: Some(last.name.clone()) };
+        let rest = |last: &namespace::DirectoryEntry| Cursor { after: Some(last.name.clone()), ..*cursor };
         page.next.extend(entries.get(PAGE_ENTRIES - 1).map(rest));
         for entry in entries {
             let file = view.attributes(entry.lin)?;
@@ -135,10 +149,12 @@ impl Bin {
                 // It has been moved here by mistake.
             } else if file.size == 0 {
                 page.removals.extend(has_passed(file.ctime, EMPTY_DIRECTORY_GRACE).then(|| remove(Removal::Directory)));
-            } else if is_expired || (marked(view, file.lin)?.is_some() && file.ctime == file.mtime) {
+            } else {
                 // The files of a directory that has been moved here whole do not show when that was. Such a directory has no
                 // mark, or at least a later `ctime`.
-                page.next.push(Cursor { directory: file.lin, after: None });
+                let is_marked = marked(view, file.lin)?.is_some();
+                let below = Cursor { directory: file.lin, after: None, is_from_node: cursor.is_from_node && is_marked };
+                page.next.extend((is_expired || (is_marked && file.ctime == file.mtime)).then_some(below));
             }
         }
         if !page.removals.is_empty() {

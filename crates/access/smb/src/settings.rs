@@ -508,6 +508,7 @@ pub mod tests {
             no_snapshots: false,
             homes: false,
             recycle_bin: None,
+            home_quota: None,
         };
         let boss = LocalUser {
             run_as: "70000:100:2000".parse().unwrap(),

@@ -349,10 +349,27 @@ fn warning(node: &str, version: &str) -> Option<String> {
     })
 }
 
-/// Returns an alert for each share that has a problem.
+/// Warns of the shares on a node's own addresses, once the cluster has enough nodes to outlast the loss of one.
+fn dependence(view: &View, shares: &[Export]) -> Result<Option<v1::Alert>> {
+    const NODES_MIN: usize = 3;
+    let mut own = shares.iter().filter(|share| share.smb_address == Some(Export::OWN_ADDRESS));
+    let Some(first) = own.next() else { return Ok(None) };
+    if view.nodes()?.len() < NODES_MIN {
+        return Ok(None);
+    }
+    let subject = match own.count() {
+        0 => text!("The share {} is", Span::export(&first.name)),
+        others => text!("The share {} and {} more are", Span::export(&first.name), others),
+    };
+    let node = OwnServer::read(view)?.map_or_else(|| text!("one node"), |node| text!("node {}", Span::node(node.name)));
+    Ok(Some(AlertCode::SharesOnOneNode.alert("", text!("{} served only at the address of {}.", subject, node))))
+}
+
+/// Returns an alert for each share that has a problem, and one for those that depend on one node.
 pub fn alerts(view: &View) -> Result<Vec<v1::Alert>> {
-    let mut alerts = Vec::new();
-    for share in shares(view)? {
+    let shares = shares(view)?;
+    let mut alerts = Vec::from_iter(dependence(view, &shares)?);
+    for share in shares {
         if let Some(problem) = outage(view, &share)? {
             let summary =
                 text!("The SMB share {} is unavailable: {}.", Span::export(&share.name), problem.text.clone());

@@ -300,6 +300,12 @@ named_enum! {
         DefragmentFiles = "file.defragment",
         /// The weakened protection of a site was accepted.
         AcceptProtection = "site.accept_protection",
+        /// The deletion of a directory tree was started.
+        DeleteTree = "fs.delete_tree",
+        /// A home or a recycle bin was given to another user.
+        HandOver = "fs.hand_over",
+        /// The listener for share links was turned on or off.
+        SetLinkListener = "share.set_listener",
     }
 }
 

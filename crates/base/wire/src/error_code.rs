@@ -257,16 +257,16 @@ error_codes! {
     NoTieringKey = "no_tiering_key", "The site has no tiering key.";
     NoObjectKey = "no_object_key", "The nodes lack the key of an object that has blocks to be tiered.";
 
-    // Exports, addresses, share links and billing
+    // Exports, addresses, links and billing
     ReadOnlyExport = "read_only_export", "The export rejects changes.";
     ExportRemoved = "export_removed", "The export has been removed.";
     PathExported = "path_exported", "Another export has the same path.";
     SmbNotApplied = "smb_not_applied", "An SMB server has not applied a saved change.";
     ConsoleDisabled = "console_disabled", "The console is disabled.";
-    SharingDisabled = "sharing_disabled", "Share links are disabled.";
-    NoShare = "no_share", "The share link does not exist.";
-    ShareInactive = "share_inactive", "The share link is not active.";
-    TooManyShares = "too_many_shares", "The maximum number of share links has been reached.";
+    SharingDisabled = "sharing_disabled", "Links are disabled.";
+    NoShare = "no_share", "The link does not exist.";
+    ShareInactive = "share_inactive", "The link is not active.";
+    TooManyShares = "too_many_shares", "The maximum number of links has been reached.";
     NoSlot = "no_slot", "The sponsor slot does not exist.";
     SlotBooked = "slot_booked", "The sponsor slot is already booked.";
     NoBooking = "no_booking", "The booking does not exist.";

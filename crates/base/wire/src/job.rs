@@ -38,6 +38,8 @@ impl JobName {
     pub const SNAPSHOT_RESTORE: &str = "snapshot-restore";
     /// The kind of jobs that change the permissions of a tree.
     pub const ACL: &str = "acl";
+    /// The kind of jobs that delete a tree.
+    pub const DELETE: &str = "delete";
 
     /// Returns the name of a job that changes the permissions of a tree.
     pub fn acl(number: u64) -> Self {
@@ -106,7 +108,7 @@ macro_rules! job_details {
     )+};
 }
 
-job_details!(BackupJob, DefragmentReport, HealReport, RestoreJob, RollbackJob);
+job_details!(BackupJob, DefragmentReport, HealReport, RestoreJob, RollbackJob, TreeDeletion);
 job_details!(MoveReport, PruneReport, RebuildReport, ScrubReport, SiteMoveReport, VerifyReport);
 
 impl v1::Job {

@@ -28,6 +28,7 @@ pub use admin::mount_commands::{MountCommands, SmbShare};
 pub use admin::policies::Protection;
 pub use admin::quotas::NamedQuota;
 pub use admin::repositories::LostBlocks;
+pub use admin::restores::ExistingFiles;
 pub use blocks::fetch::block_extents;
 pub use blocks::pack::{concatenate, runs};
 pub use connection::{Client, Options, Pending};
@@ -40,6 +41,7 @@ pub use file::update::{FileUpdate, PATCH_LENGTH_MAX, Published, StagedUpdate, UP
 pub use file::writer::FileWriter;
 pub use namespace::Parts;
 pub use namespace::export::{Attachment, TaggedSnapshots};
+pub use namespace::inheritance::Inheritance;
 pub use namespace::inode::{Entry, ExtentPage, Inode, StatFs, StoredContent};
 pub use namespace::locks::NamedLock;
 pub use namespace::metadata::metadata_changes;

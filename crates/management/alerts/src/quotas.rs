@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use cluster::{ClusterError, ReplicatedState};
 use namespace::View;
 use types::problem::{Remedy, Span, Text};
-use types::{Account, Quota, Resource, text};
+use types::{Account, Export, Quota, Resource, text};
 use web::format;
 use wire::{AlertCode, v1};
 
@@ -128,7 +128,9 @@ fn alert(state: &ReplicatedState, view: &View, usage: &Usage) -> Result<v1::Aler
     };
     let subject = format!("{noun}{}", owner.text);
     let raise = usage.raise(&owner);
-    Ok(AlertCode::QuotaNearlyFull.alert(&subject, usage.summary(text!("{}{}", noun, owner))).preferring(raise))
+    let has_bins = view.records::<Export>()?.iter().any(|export| export.value.recycle_bin.is_some());
+    let remedies = raise.into_iter().chain(has_bins.then(Remedy::empty_recycle_bins));
+    Ok(AlertCode::QuotaNearlyFull.alert(&subject, usage.summary(text!("{}{}", noun, owner))).preferring(remedies))
 }
 
 #[cfg(test)]

@@ -99,6 +99,19 @@ function pick(input) {
   });
 }
 
+// Shows the menu of a text control's usual values, and the control itself only for any other.
+function offerPresets(box) {
+  const [menu, input] = box.children;
+  const isPreset = [...menu.options].some((option) => option.value === input.value);
+  menu.value = isPreset ? input.value : "other";
+  [menu.hidden, input.hidden] = [false, menu.value !== "other"];
+  menu.addEventListener("input", () => {
+    input.hidden = menu.value !== "other";
+    if (input.hidden) input.value = menu.value;
+    else input.focus();
+  });
+}
+
 document.addEventListener("submit", (event) => {
   const question = event.target.dataset.confirm;
   if (question && !confirm(question)) event.preventDefault();
@@ -114,4 +127,5 @@ document.cookie = `holdfast_zone=${ZONE_NAMES.resolvedOptions().timeZone}; Path=
 adapt(document);
 document.querySelectorAll("form[data-preview]").forEach(watch);
 document.querySelectorAll("input[data-picker]").forEach(pick);
+document.querySelectorAll(".presets").forEach(offerPresets);
 setTimeout(keepRefreshing, REFRESH_MILLISECONDS);

@@ -7,6 +7,7 @@ use axum::response::{IntoResponse as _, Response};
 use maud::{Markup, html};
 use serde::Deserialize;
 
+use crate::presets::Presets;
 use crate::ui::{self, Tone};
 use crate::{Page, PageError, Result, problem};
 
@@ -53,10 +54,12 @@ struct Input<'a> {
     list: Option<&'a str>,
     autocomplete: &'a str,
     is_required: bool,
+    presets: Option<&'a Presets>,
 }
 
 impl Input<'static> {
-    const TEXT: Self = Self { kind: None, value: None, list: None, autocomplete: "off", is_required: false };
+    const TEXT: Self =
+        Self { kind: None, value: None, list: None, autocomplete: "off", is_required: false, presets: None };
 }
 
 impl Fields {
@@ -78,6 +81,13 @@ impl Fields {
             }
         }
         Ok(Self { values, error: None })
+    }
+
+    /// Returns a copy of the values, in which one is replaced.
+    pub fn with(&self, name: &str, value: &str) -> Self {
+        let mut values = self.values.clone();
+        values.insert(name.to_owned(), value.to_owned());
+        Self { values, error: None }
     }
 
     /// Returns the form with a checkbox checked, if `is_checked`.
@@ -171,6 +181,21 @@ impl Fields {
         self.control(name, label, hint, &Input { value: Some(self.exact(name)), list: Some(list), ..Input::TEXT })
     }
 
+    /// A text control that may stay empty, behind a menu of its usual values.
+    pub fn preset(&self, name: &str, label: &str, hint: &str, presets: &Presets) -> Markup {
+        self.control(name, label, hint, &Input { value: Some(self.exact(name)), presets: Some(presets), ..Input::TEXT })
+    }
+
+    /// A control for a date and a time of day, in the browser's time zone.
+    pub fn local_time(&self, name: &str, label: &str, hint: &str) -> Markup {
+        self.control(
+            name,
+            label,
+            hint,
+            &Input { kind: Some("datetime-local"), value: Some(self.exact(name)), ..Input::TEXT },
+        )
+    }
+
     /// A control for a secret, which is never sent back to the browser.
     pub fn secret(&self, name: &str, label: &str, hint: &str) -> Markup {
         self.control(name, label, hint, &Input { kind: Some("password"), autocomplete: "new-password", ..Input::TEXT })
@@ -195,9 +220,10 @@ impl Fields {
         let error = self.error_id(name);
         let control = html! {
             input type=[input.kind] name=(name) value=[input.value] list=[input.list] autocomplete=(input.autocomplete)
-                spellcheck="false" required[input.is_required]
+                spellcheck="false" required[input.is_required] placeholder=[input.presets.map(|presets| presets.example)]
                 aria-invalid=[error.as_ref().map(|_| "true")] aria-describedby=[&error] autofocus[error.is_some()];
         };
+        let control = input.presets.map_or_else(|| control.clone(), |presets| presets.around(control.clone()));
         self.with_error(name, ui::field(label, hint, control))
     }
 

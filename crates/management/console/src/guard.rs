@@ -11,13 +11,16 @@ use axum::http::{HeaderMap, HeaderName, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
+use futures::{StreamExt as _, stream};
 use types::Observation;
 
 use crate::page::CSRF_FIELD;
 use crate::service::host_of;
-use crate::{App, Page, PageError, PageResult, Result, layout, login};
+use crate::{App, Page, PageError, PageResult, Result, layout, login, pages};
 
 const BODY_LENGTH_MAX: usize = 1 << 20;
+/// Enough for the first field of an upload, which is all that is read before the sender is known.
+const UPLOAD_START_LENGTH: usize = 4 << 10;
 /// In a form or a query. Two bytes encode a field, which takes about a hundred once it is decoded.
 const FIELDS_MAX: usize = 1000;
 /// Longer than a node waits for a leader, so that the node's own error arrives first.
@@ -66,11 +69,13 @@ pub async fn require_session(State(app): State<App>, request: Request, next: Nex
     let is_read = request.method().is_safe();
     let page = Page::new(app, session, &request);
     let limit = if is_read { READ_TIMEOUT } else { CHANGE_TIMEOUT };
-    let result = page.clock().timeout(limit, Box::pin(handle(&page, request, next))).await.unwrap_or_else(|_| {
-        let outcome = if is_read { "" } else { " The action may or may not have taken effect." };
-        let message = format!("The cluster did not respond within {} seconds.{outcome}", limit.as_secs());
-        Err(PageError::new(StatusCode::GATEWAY_TIMEOUT, message))
-    });
+    let deadline = request.extensions().get::<web::Deadline>().cloned().unwrap_or_default();
+    let result =
+        deadline.limit(page.clock(), limit, Box::pin(handle(&page, request, next))).await.unwrap_or_else(|| {
+            let outcome = if is_read { "" } else { " The action may or may not have taken effect." };
+            let message = format!("The cluster did not respond within {} seconds.{outcome}", limit.as_secs());
+            Err(PageError::new(StatusCode::GATEWAY_TIMEOUT, message))
+        });
     let response = result.unwrap_or_else(|error| layout::error(&page, &error, is_read));
     if response.status() == StatusCode::FORBIDDEN {
         deny("a page or form was forbidden");
@@ -108,16 +113,34 @@ async fn reject_forgery(page: &Page, request: Request) -> Result<Request> {
         return Err(forbidden("The request came from another site."));
     }
     let too_large = |_| PageError::new(StatusCode::PAYLOAD_TOO_LARGE, "The form is incomplete or larger than 1 MiB.");
-    let body = to_bytes(body, BODY_LENGTH_MAX).await.map_err(too_large)?;
+    let (start, body) = if parts.uri.path() == pages::UPLOAD_PATH {
+        peek(body).await.map_err(too_large)?
+    } else {
+        let whole = to_bytes(body, BODY_LENGTH_MAX).await.map_err(too_large)?;
+        (whole.clone(), Body::from(whole))
+    };
     if !is_multipart(&parts.headers) {
-        check_field_count(&body)?;
+        check_field_count(&start)?;
     }
-    let token = csrf_token(&parts.headers, &body).await.unwrap_or_default();
+    let token = csrf_token(&parts.headers, &start).await.unwrap_or_default();
     // Digests compare in constant time.
     if blake3::hash(&token) != blake3::hash(page.session.csrf_token.as_bytes()) {
         return Err(forbidden("The form does not belong to this session. Reload the page and try again."));
     }
-    Ok(Request::from_parts(parts, Body::from(body)))
+    Ok(Request::from_parts(parts, body))
+}
+
+/// Reads the start of an upload, which must have the CSRF token. Returns that, and a body that still yields everything.
+async fn peek(body: Body) -> Result<(Bytes, Body), axum::Error> {
+    let mut rest = body.into_data_stream().fuse();
+    let mut start = Vec::new();
+    while start.len() < UPLOAD_START_LENGTH
+        && let Some(chunk) = rest.next().await
+    {
+        start.extend(chunk?);
+    }
+    let start = Bytes::from(start);
+    Ok((start.clone(), Body::from_stream(stream::iter([Ok(start)]).chain(rest))))
 }
 
 /// Limits the fields of a URL-encoded form or query.

@@ -98,14 +98,15 @@ async fn import(app: &App, uid: u32, dirs: Vec<PathBuf>, fields: &Fields) -> Res
     }
     let client = app.client(Delegation::by_secret(Caller::Local { uid }, |_| Ok(()))).await?;
     let request = ImportRequest { dirs, kit, accepts_loss: fields.is_checked("accept_loss") };
-    let mut report = match app.environment.importer.import(request).await? {
+    let imported = app.environment.importer.import(request);
+    let mut report = match setup::bootstrapping(app, sets_password, async { Ok(imported.await?) }).await? {
         ImportOutcome::Imported(report) => report,
         ImportOutcome::NeedsConsent(losses) => return Err(PageError::invalid(losses.join(" ")).at("accept_loss")),
     };
     if sets_password {
         let request = v1::SetPasswordRequest { name: name.to_owned(), password: Some(password.to_owned()) };
-        report.push(match client.set_password(request).await {
-            Ok(_) => format!("The console password of {name} has been set."),
+        report.push(match setup::store_password(app, &client, request).await {
+            Ok(()) => format!("The console password of {name} has been set."),
             Err(error) => {
                 format!("The password of {name} was not set ({error}). The next page says how else to sign in.")
             }

@@ -70,6 +70,9 @@ fn account(page: &Page) -> Markup {
             p { a href="/account" { strong { (name) } } br; span.muted { (page.session.delegation.role().name()) " on " (page.app.environment.node) } }
             (page.form("/logout", html! { button.small { "Sign out" } }))
             p.release.muted { "Holdfast " (env!("CARGO_PKG_VERSION")) }
+            @if let Some(release) = &*page.app.environment.newer_release.borrow() {
+                p.release { a href="/help/upgrades" { "Release " (release) " is available" } }
+            }
         }
     }
 }

@@ -141,7 +141,9 @@ async fn with_link(visitor: Visitor, method: Method, RawQuery(query): RawQuery) 
     let token = String::from_utf8_lossy(&token);
     match visitor.app.links.redeem(&token) {
         Some(Grant::SignIn(delegation)) => visitor.start_session(delegation, "console", "/"),
-        Some(Grant::SetUp { .. }) => setup::render(&visitor.app, &setup::initial(&token), None).await,
+        Some(Grant::SetUp { .. } | Grant::Finish { .. }) => {
+            setup::render(&visitor.app, &setup::initial(&token), None).await
+        }
         None => visitor.refuse_link(),
     }
 }

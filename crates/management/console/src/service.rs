@@ -36,6 +36,10 @@ pub struct Environment {
     pub setup_link_path: PathBuf,
     /// Returns whether the node waits to create or join a cluster.
     pub is_unjoined: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// Whether the node had begun to create or join a cluster when the process started.
+    pub was_member: bool,
+    /// The release that the host's package manager offers, if it is newer than the one that runs.
+    pub newer_release: tokio::sync::watch::Receiver<Option<String>>,
     /// The node's services, behind an authorizer for [`auth::Listener::Delegated`].
     pub api: wire::Handler,
     /// The listener's connections.
@@ -225,6 +229,18 @@ pub struct App {
 }
 
 impl App {
+    /// Runs `work` to its end, even if the browser abandons its request. Fails if the node stops first.
+    pub async fn detached<T: Send + 'static>(
+        &self,
+        name: &str,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> Result<T> {
+        let (reply, result) = tokio::sync::oneshot::channel();
+        let work = Box::pin(work);
+        self.environment.tasks.spawn(name, OnError::Log, async move { drop(reply.send(work.await)) });
+        result.await.map_err(|_| PageError::new(axum::http::StatusCode::SERVICE_UNAVAILABLE, "The node is stopping."))
+    }
+
     pub(crate) fn into_router(self) -> Router {
         let not_found = || std::future::ready(PageError::not_found("There is no page at this address."));
         let private = pages::routes().route("/logout", post(login::log_out)).fallback(not_found);

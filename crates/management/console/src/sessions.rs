@@ -24,6 +24,8 @@ pub struct Login {
     pub csrf_token: String,
     /// A message for the next page, about the action that redirected to it.
     pub notice: Mutex<Option<String>>,
+    /// The table of users whose preview was shown last.
+    pub pending_import: Mutex<Option<crate::pages::users::import::Pending>>,
 }
 
 /// The tickets and the sessions of a node.
@@ -40,7 +42,12 @@ impl Sessions {
 
     /// Returns the token of a new session.
     pub fn open(&self, delegation: Delegation) -> String {
-        let login = Login { delegation, csrf_token: random_token(&self.logins.seed), notice: Mutex::new(None) };
+        let login = Login {
+            delegation,
+            csrf_token: random_token(&self.logins.seed),
+            notice: Mutex::new(None),
+            pending_import: Mutex::new(None),
+        };
         self.logins.issue(login.delegation.caller().to_string(), SESSION_LIFETIME, Arc::new(login))
     }
 

@@ -110,6 +110,11 @@ impl<T: Copy> Table<T> {
         self
     }
 
+    /// Lets `add` add columns, if they are needed.
+    pub fn only_if(self, is_needed: bool, add: impl FnOnce(Self) -> Self) -> Self {
+        if is_needed { add(self) } else { self }
+    }
+
     /// Renders the table, or `empty` if it has no rows.
     pub fn or(self, empty: Markup) -> Markup {
         if self.rows.is_empty() { empty } else { self.render() }

@@ -1,11 +1,11 @@
-//! The `[share]` table of a node's configuration.
+//! The `[share]` table of a node's configuration, and the record that stands in for it.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use serde::Deserialize;
-use types::Network;
+use serde::{Deserialize, Serialize};
+use types::{Network, Record};
 use url::Url;
 use web::Admission;
 
@@ -33,7 +33,28 @@ pub struct Config {
     regions: BTreeMap<String, Vec<Network>>,
 }
 
+/// The record with which an admin has turned links on, for the nodes that have no `[share]` table.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct ListenerSetting {
+    /// The TCP port.
+    pub port: u16,
+}
+
+impl Record for ListenerSetting {
+    const KIND: &'static str = "link listener";
+}
+
+impl ListenerSetting {
+    /// The name of the only record.
+    pub const NAME: &str = "default";
+}
+
 impl Config {
+    /// Returns the settings of a listener that has no table. It trusts no proxy.
+    pub(crate) const fn of_address(listen: SocketAddr) -> Self {
+        Self { listen, url: None, certificate: None, key: None, trusted_proxies: Vec::new(), regions: BTreeMap::new() }
+    }
+
     /// Validates the values.
     ///
     /// # Errors

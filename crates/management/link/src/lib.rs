@@ -20,5 +20,5 @@ mod slot;
 mod token;
 
 pub use api::{Actor, Links};
-pub use config::Config;
+pub use config::{Config, ListenerSetting};
 pub use server::{CONNECTIONS_MAX, Context, Listener};

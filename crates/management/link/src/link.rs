@@ -1,10 +1,14 @@
 //! The record of a link, and whether the link is active.
 
+use std::collections::BTreeSet;
+
 use cluster::accounts::blocklist;
 use namespace::{Failure, StoreError, View};
 use runtime::Clock;
 use serde::{Deserialize, Serialize};
-use types::{Credentials, Directory, Export, Lin, Record, Subject, Timestamp, User, UserRole};
+use types::{
+    Acl, Credentials, Directory, Export, Grant, Lin, Permissions, Record, Subject, Timestamp, Trustee, User, UserRole,
+};
 use wire::v1::ShareState;
 
 use crate::reader::Reader;
@@ -52,6 +56,10 @@ pub struct Confinement {
     pub export_id: u64,
     /// The creator's IDs when the link was created. [`authority`] derives the present ones from them.
     pub credentials: Credentials,
+    /// Set if the link has the rights that all users of the export have in common, in place of `credentials`. It has those who
+    /// could read the export when the link was created. They still count, or the removal of a group would publish more.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub readers: Option<Vec<Trustee>>,
 }
 
 impl Link {
@@ -71,10 +79,10 @@ impl Link {
         let Some(root) = unless_rejected(view.attributes(self.root))?.filter(|root| root.nlink > 0) else {
             return Ok(Err(ShareState::Removed));
         };
-        let Some(subject) = authority(view, accounts, self.account.as_ref(), self.confinement.as_ref(), now)? else {
+        let subjects = authority(view, accounts, self.account.as_ref(), self.confinement.as_ref(), now)?;
+        let Some(reader) = Reader::new(view, subjects, self.confinement.as_ref()) else {
             return Ok(Err(ShareState::Denied));
         };
-        let reader = Reader { view, subject };
         Ok(unless_rejected(reader.check_root(&root))?.map(|()| reader).ok_or(ShareState::Denied))
     }
 
@@ -89,39 +97,64 @@ impl Link {
     }
 }
 
-/// Returns what a link's creator may read now, so that a link never outlasts a withdrawal of access.
+/// Returns the subjects who must all be able to read a file of a link now, so that it never outlasts a withdrawal of access.
 ///
-/// Returns `None` if the creator is revoked, deleted or blocked, or if the export is gone or no longer granted to the creator.
+/// Returns none if the creator is revoked, deleted or blocked, or if the export is gone or no longer granted to the creator.
 pub fn authority(
     view: &View,
     accounts: &Directory,
     creator: Option<&Account>,
     confinement: Option<&Confinement>,
     now: Timestamp,
-) -> Result<Option<Subject>, StoreError> {
+) -> Result<Vec<Subject>, StoreError> {
     let blocked = blocklist(view)?;
     let mut client = None;
     if let Some(Account { name, generation }) = creator {
         let user = view.record::<User>(name)?.map(|stored| stored.value);
         let is_revoked = |user: &User| user.first_valid_generation() > *generation || user.has_ended(now);
         if user.as_ref().is_some_and(is_revoked) || blocked.find(None, Some(name.as_str())).is_some() {
-            return Ok(None);
+            return Ok(Vec::new());
         }
         client = user.filter(|user| user.role == UserRole::Client);
     }
-    let Some(Confinement { export, export_id, credentials }) = confinement else { return Ok(Some(unconfined())) };
+    let Some(Confinement { export, export_id, credentials, readers }) = confinement else {
+        return Ok(vec![unconfined()]);
+    };
     let is_granted = client.as_ref().is_none_or(|client| client.exports.contains(export));
     let Some(export) = view.record::<Export>(export)?.filter(|export| is_granted && export.value.id == *export_id)
     else {
-        return Ok(None);
+        return Ok(Vec::new());
     };
+    if let Some(former) = readers {
+        let present = unless_rejected(readers_of(view, accounts, &export.value))?.unwrap_or_default();
+        let all = BTreeSet::from_iter(former.iter().copied().chain(present));
+        return Ok(all.into_iter().map(|reader| export.value.subject(accounts.representative(reader))).collect());
+    }
     let pinned = client.and_then(|client| client.run_as);
     let subject = export.value.subject(pinned.unwrap_or_else(|| without_former_groups(credentials, accounts)));
     let uid = subject.credentials.uid;
     if accounts.retired_uids().contains(&uid) || blocked.find(Some(uid), None).is_some() {
-        return Ok(None);
+        return Ok(Vec::new());
     }
-    Ok(Some(Subject { credentials: accounts.complete(subject.credentials), ..subject }))
+    Ok(vec![Subject { credentials: accounts.complete(subject.credentials), ..subject }])
+}
+
+/// Returns the trustee of each entry that lets someone other than the owner read an export's directory. A file that is private, or
+/// restricted to some of those users, refuses at least one of them.
+pub fn readers_of(view: &View, accounts: &Directory, export: &Export) -> Result<Vec<Trustee>, Failure> {
+    let root = view.attributes(export.root)?;
+    let stored = unless_rejected(view.xattr(root.lin, &Acl::ACCESS.into()))?.and_then(|value| Acl::decode(&value));
+    let acl = view.access_lists()?.expand(stored.unwrap_or_else(|| Acl::of_mode(root.mode)));
+    let mut readers = Vec::new();
+    for Grant { trustee, permissions } in acl.grants(root.mode) {
+        let stands_for = if trustee == Trustee::OwningGroup { Trustee::Group(root.gid) } else { trustee };
+        let subject = export.subject(accounts.representative(stands_for));
+        let is_granted = trustee != Trustee::Owner && permissions.contains(Permissions::READ);
+        if is_granted && view.permits(&subject, root.lin, Permissions::READ | Permissions::EXECUTE)? {
+            readers.push(stands_for);
+        }
+    }
+    Ok(readers)
 }
 
 /// Removes the cluster's groups that the account with this UID is not in. Groups that only the creator's host knows stay.

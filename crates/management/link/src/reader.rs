@@ -4,18 +4,25 @@
 //! so symbolic links are not followed and `.snapshot` does not exist. One view serves all lookups, so no rename comes between.
 //! What a mount may have changed without telling the cluster yet fails with [`OperationError::Leased`], for the caller to recall.
 
-use namespace::{Accessor, Failure, File, Need, View};
-use types::{Attributes, FileKind, Lin, Name, OperationError, Permissions, Subject};
+use std::collections::BTreeSet;
 
-use crate::link::unless_rejected;
+use namespace::{Accessor, Failure, File, Need, View};
+use types::{Acl, Attributes, Export, FileKind, Grant, Lin, Name, OperationError, Permissions, Subject};
+
+use crate::link::{Confinement, unless_rejected};
 
 /// The entries that one page examines.
 const PAGE_ENTRIES: usize = 200;
 
-/// Reads one view as one subject.
+/// Reads one view, and finds only what each of its subjects may read.
 pub struct Reader<'a> {
     pub view: &'a View,
-    pub subject: Subject,
+    /// The directory to which the subjects are confined.
+    pub root: Lin,
+    /// There is at least one.
+    subjects: Vec<Subject>,
+    /// Whether the subjects stand for all users of an export.
+    is_common: bool,
 }
 
 /// One page of a directory.
@@ -26,10 +33,24 @@ pub struct Listing {
     pub next: Option<Name>,
 }
 
-impl Reader<'_> {
+impl<'a> Reader<'a> {
+    /// Returns `None` without subjects.
+    pub fn new(view: &'a View, subjects: Vec<Subject>, confinement: Option<&Confinement>) -> Option<Self> {
+        let is_common = confinement.is_some_and(|confinement| confinement.readers.is_some());
+        Some(Self { view, root: subjects.first()?.root, subjects, is_common })
+    }
+
     /// Checks that an inode is inside the subject's export, reachable by path, and readable.
     pub fn check_root(&self, root: &Attributes) -> Result<(), Failure> {
-        self.view.authorize(&self.subject, root.lin, Need::Attributes)?;
+        self.subjects.iter().try_for_each(|subject| self.view.authorize(subject, root.lin, Need::Attributes))?;
+        let mut above = if self.is_common { self.view.links_of(root)? } else { Vec::new() };
+        let mut seen = BTreeSet::from([self.root]);
+        while let Some((directory, _)) = above.pop().filter(|_| root.lin != self.root) {
+            if seen.insert(directory) {
+                self.check_common(directory, Permissions::EXECUTE)?;
+                above.extend(self.view.links(directory)?);
+            }
+        }
         self.check_readable(root)
     }
 
@@ -38,7 +59,8 @@ impl Reader<'_> {
         let mut lin = root;
         for name in path {
             self.check_leases([lin])?;
-            self.view.authorize_entry(&self.subject, lin, Need::Search)?;
+            self.subjects.iter().try_for_each(|subject| self.view.authorize_entry(subject, lin, Need::Search))?;
+            self.check_common(lin, Permissions::EXECUTE)?;
             lin = self.view.lookup(lin, name)?.lin;
         }
         self.check_leases([lin])?;
@@ -65,13 +87,35 @@ impl Reader<'_> {
     }
 
     fn check_leases(&self, lins: impl IntoIterator<Item = Lin>) -> Result<(), Failure> {
-        self.view.check_leases(Accessor { session: None, root: Some(self.subject.root) }, lins)
+        self.view.check_leases(Accessor { session: None, root: Some(self.root) }, lins)
+    }
+
+    /// Refuses what the subjects of an export's users would overlook: an entry that shuts out one member of a group, and the recycle bins,
+    /// which are private even if the export has a single user.
+    fn check_common(&self, lin: Lin, wanted: Permissions) -> Result<(), Failure> {
+        if !self.is_common || lin == self.root {
+            return Ok(());
+        }
+        let xattr = |name: &'static [u8]| unless_rejected(self.view.xattr(lin, &name.into()));
+        let mode = self.view.attributes(lin)?.mode;
+        let grants =
+            xattr(Acl::ACCESS)?.and_then(|value| Acl::decode(&value)).map(|acl| acl.without_alias().grants(mode));
+        let shuts_out = |grant: &Grant| grant.trustee.is_named() && !grant.permissions.contains(wanted);
+        if grants.iter().flatten().any(shuts_out) || xattr(Export::RECYCLE_MARK)?.is_some() {
+            return Err(OperationError::AccessDenied { lin }.into());
+        }
+        Ok(())
     }
 
     /// Stricter than [`Need::Read`], which also admits whoever owns or may execute a file, as NFS requires.
     fn check_readable(&self, file: &Attributes) -> Result<(), Failure> {
         let Attributes { lin, kind, .. } = *file;
-        let may = |wanted| self.view.permits(&self.subject, lin, wanted);
+        let may = |wanted| {
+            self.check_common(lin, wanted)?;
+            self.subjects
+                .iter()
+                .try_fold(true, |may, subject| Ok::<_, Failure>(may && self.view.permits(subject, lin, wanted)?))
+        };
         let is_readable = match kind {
             FileKind::File => may(Permissions::READ)?,
             FileKind::Directory => may(Permissions::READ)? && may(Permissions::EXECUTE)?,

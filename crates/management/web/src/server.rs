@@ -20,11 +20,11 @@ use runtime::{Clock, OnError, Tasks};
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, BufReader};
 use tower::ServiceExt as _;
 
-use crate::Tls;
+use crate::{Deadline, Tls};
 
 /// For the TLS handshake, and for the head of each request. It therefore also closes idle connections.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
-/// From the head of a request to the head of its response, which includes reading the request body.
+/// From the head of a request to the head of its response, which includes reading the request body. See [`Deadline`].
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(240);
 /// How long a client may accept no bytes of a response (`TCP_USER_TIMEOUT`, RFC 5482).
 const SEND_TIMEOUT: Duration = Duration::from_secs(60);
@@ -185,9 +185,11 @@ async fn respond(mut request: Request<Incoming>, client: Client, router: Router)
     client.slot.mark_in_use();
     let in_use = InUse(client.slot);
     request.extensions_mut().insert(client.peer);
-    let mut response = match Clock::real().timeout(RESPONSE_TIMEOUT, router.oneshot(request)).await {
-        Ok(response) => response?,
-        Err(_) => StatusCode::REQUEST_TIMEOUT.into_response(),
+    let deadline = Deadline::default();
+    request.extensions_mut().insert(deadline.clone());
+    let mut response = match deadline.limit(&Clock::real(), RESPONSE_TIMEOUT, router.oneshot(request)).await {
+        Some(response) => response?,
+        None => StatusCode::REQUEST_TIMEOUT.into_response(),
     };
     for (name, value) in DEFAULT_HEADERS {
         response.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));

@@ -3,17 +3,20 @@
 //! The node that receives a request checks the directories and addresses that it names. An admin on the node's socket could access
 //! them without the node, and is not confined. Host names are checked whenever they are resolved, by [`runtime::net::resolve`].
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use auth::Caller;
-use runtime::{blocking, net};
+use runtime::{Files, blocking, net};
 use serde::Deserialize;
 use site::Location;
 use types::problem::Remedy;
 use types::{ErrorKind, Network, SiteCredentials, SiteIdentity, SiteSettings};
 use url::{Host, Url};
 use wire::{ErrorCode, Failure};
+
+const RESOLVER_CONFIGURATION: &str = "/etc/resolv.conf";
 
 /// What remote admins may name. By default, nothing of the node's own.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -28,6 +31,10 @@ pub struct Confinement {
     /// The networks in which they may create floating addresses. Without the list, they may take any unused address in the
     /// nodes' subnets.
     pub addresses: Option<Vec<Network>>,
+    /// The Active Directory domains that they may join, besides the host's DNS search domains.
+    pub realms: Vec<String>,
+    /// Whether this node serves no share links unless it has a `[share]` table, whatever an admin has turned on.
+    pub forbid_links: bool,
 }
 
 impl Confinement {
@@ -46,6 +53,29 @@ impl Confinement {
             return Ok(());
         }
         Err(confined(&format!("make the nodes take the address {address}: list it in confinement.addresses")))
+    }
+
+    /// Returns the domains that a remote admin may join, in lower case.
+    pub(crate) async fn realms(&self, files: &Files) -> Vec<String> {
+        let files = files.clone();
+        let resolver = blocking(move || files.read(Path::new(RESOLVER_CONFIGURATION))).await.unwrap_or_default();
+        let resolver = String::from_utf8_lossy(&resolver);
+        let all = self.realms.iter().map(String::as_str).chain(search_domains(&resolver));
+        BTreeSet::from_iter(all.map(normal_realm).filter(|realm| !realm.is_empty())).into_iter().collect()
+    }
+
+    /// Checks a request to join a domain. Samba runs as root and trusts its controller, so only the host may say which that is.
+    pub(crate) async fn check_domain(&self, files: &Files, realm: &str, controller: &str) -> Result<(), Failure> {
+        if !controller.is_empty() {
+            let message = "a remote admin may not name a domain controller: leave it to DNS to locate one";
+            return Err(Failure::new(ErrorKind::Denied, ErrorCode::Confined, message).remedy(Remedy::use_node_socket()));
+        }
+        if self.realms(files).await.contains(&normal_realm(realm)) {
+            return Ok(());
+        }
+        Err(confined(&format!(
+            "join {realm:?}, which is not a DNS search domain of the node: list it in confinement.realms"
+        )))
     }
 
     /// Checks a site that the caller describes in full.
@@ -115,6 +145,17 @@ impl Confinement {
     }
 }
 
+/// Returns the search list of `resolv.conf(5)`, in which the last `search` or `domain` line counts.
+fn search_domains(configuration: &str) -> Vec<&str> {
+    let lines = configuration.lines().map(|line| line.split(['#', ';']).next().unwrap_or_default().split_whitespace());
+    let mut lists = lines.filter_map(|mut words| matches!(words.next(), Some("search" | "domain")).then_some(words));
+    lists.next_back().map(Iterator::collect).unwrap_or_default()
+}
+
+fn normal_realm(name: &str) -> String {
+    name.trim_end_matches('.').to_ascii_lowercase()
+}
+
 fn confined(what: &str) -> Failure {
     let advice = "in the nodes' configuration";
     Failure::new(ErrorKind::Denied, ErrorCode::Confined, format!("a remote admin may not {what} {advice}"))
@@ -137,6 +178,14 @@ mod tests {
         for host in ["127.0.0.9", "10.0.0.1", "example.org"] {
             confinement.check_url(&format!("https://{host}")).unwrap();
         }
+    }
+
+    #[test]
+    fn last_search_line_of_the_resolver_counts() {
+        let configuration =
+            "domain old.example\nnameserver 192.0.2.1\nsearch ad.example. lab.example # search no.example\n";
+        assert_eq!(search_domains(configuration), ["ad.example.", "lab.example"]);
+        assert!(search_domains("# search no.example\nresearch no.example").is_empty());
     }
 
     #[test]

@@ -39,6 +39,7 @@ mod metrics;
 mod rpc;
 mod sign_in;
 mod unused_disks;
+mod updates;
 
 use std::ffi::OsString;
 use std::path::Path;

@@ -219,8 +219,7 @@ fn is_active_at(policy: &Policy, site: SiteId) -> bool {
 /// Returns an alert for each site that lacks a withdrawal. Performs blocking I/O.
 pub fn alerts(view: &View) -> Result<Vec<v1::Alert>, Failure> {
     let alert = |Destination { site, .. }: Destination| {
-        let summary =
-            text!("A change of accounts, exports or share links has not reached site {}.", Span::site(&site.name));
+        let summary = text!("A change of accounts, exports or links has not reached site {}.", Span::site(&site.name));
         AlertCode::WithdrawalNotSaved.alert(&site.name, summary)
     };
     Ok(destinations(view)?.into_iter().filter(|to| to.is_overdue).map(alert).collect())

@@ -11,7 +11,7 @@ use clap::builder::{BoolValueParser, TypedValueParser as _};
 use types::{Export, Network};
 
 use crate::patch::{Negated, patch};
-use crate::values::Period;
+use crate::values::{Period, QuotaSize};
 
 patch! {
     /// Changes to the settings of an export, other than its name, its directory and the lists of who has access.
@@ -71,6 +71,11 @@ patch! {
         recycle_bin: Option<Period> => recycle_bin,
             opposite "no-recycle-bin" "Delete files at once; those that are in the recycle bins stay until you remove them",
             remark "Files that are deleted over SMB stay in the folder \"Recycle Bin\" for {}.";
+        /// Limit the size of each home that has no quota of its own, such as 20GB
+        #[arg(long, value_name = "SIZE")]
+        home_quota: Option<QuotaSize> => home_quota,
+            opposite "no-home-quota" "Remove the default quota of homes; their own quotas stay",
+            remark "A home without a quota of its own is limited to {}.";
     }
 }
 
@@ -80,7 +85,12 @@ mod tests {
 
     #[test]
     fn each_setting_parses_its_own_text_and_is_reset_by_an_empty_one() {
-        let texts = [("clients", "192.0.2.0/24, 2001:db8::/32"), ("address", "192.0.2.51"), ("recycle_bin", "30d")];
+        let texts = [
+            ("clients", "192.0.2.0/24, 2001:db8::/32"),
+            ("address", "192.0.2.51"),
+            ("recycle_bin", "30d"),
+            ("home_quota", "20GB"),
+        ];
         for setting in ExportPatch::SETTINGS {
             let text = texts.iter().find(|(key, _)| *key == setting.key).map_or(crate::CHECKED, |(_, text)| *text);
             let mut export = Export::default();

@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize, de};
 use serde_json::{Value, json};
 use types::{Network, ParseNetworkError};
 
-use crate::{exact_bytes, exact_duration, exclude, parse_bytes, parse_duration, parse_quota, schedule};
+use crate::{exact_bytes, exact_duration, exact_quota, exclude, parse_bytes, parse_duration, parse_quota, schedule};
 
 /// `PATH_MAX`.
 const PATH_LENGTH_MAX: usize = 4096;
@@ -105,6 +105,7 @@ typed! {
     Pattern(String) = String::clone;
     RootPath(String) = String::clone;
     Size(u64) = |&bytes| exact_bytes(bytes), |bytes| json!(bytes);
+    QuotaSize(u64) = |&bytes| exact_quota(bytes), |bytes| json!(bytes);
     Period(Duration) = |&duration| exact_duration(duration);
     Percent(u8) = |percent| format!("{percent}%");
 }

@@ -45,6 +45,9 @@ impl ImportContext {
     /// # Errors
     /// The repository cannot be opened, it lacks the backup or path, or the destination is not empty.
     pub async fn start(&self, principal: Principal, mut request: v1::StartRestoreRequest) -> Result<JobName> {
+        if !request.passphrase.is_empty() {
+            Box::pin(self.unlock(&mut request)).await?;
+        }
         let download = Download::of(&request);
         let is_recovery = matches!(request.scope, Some(Requested::Cluster(_)));
         if is_recovery {
@@ -109,6 +112,28 @@ impl ImportContext {
             self.host.distribute(SharedSecret::Grant(job.id), grant.encode()).await?;
         }
         Ok(JobName::restore(job.id))
+    }
+
+    /// Replaces the passphrase of a request by the ID and the private key of the repository that it opens.
+    async fn unlock(&self, request: &mut v1::StartRestoreRequest) -> Result<()> {
+        // The URL of a request that names a site has not been checked against the node's confinement.
+        if request.site.is_some() {
+            return Err(ImportError::rejected(
+                ErrorKind::InvalidRequest,
+                "a passphrase needs a URL in place of a site",
+            ));
+        }
+        let passphrase = std::mem::take(&mut request.passphrase);
+        let settings = request.settings.clone().unwrap_or_default().into();
+        let credentials = request.credentials.clone().map(Credentials::from).unwrap_or_default();
+        let opening = async {
+            let site = crate::grant::connect(&request.url, site::Config { settings, credentials }, &self.clock).await?;
+            Repository::open(&site.read_only(), repo::Unlock::Passphrase(passphrase.into())).await
+        };
+        let repository = Box::pin(opening).await.map_err(ImportError::Open)?;
+        request.repository = repository.id().to_string();
+        request.private_key = repository.private_key().map(|key| key.expose().to_vec()).unwrap_or_default().into();
+        Ok(())
     }
 
     /// Gives the `running` job the location, settings and limits of an equal job that was `requested`.
@@ -186,7 +211,17 @@ impl ImportContext {
     }
 
     async fn path_job(&self, request: v1::RestorePath, site: Site, repository: &Repository) -> Result<Job> {
-        let v1::RestorePath { backup, interval, path, destination, overwrite, dry_run, restore_permissions } = request;
+        let v1::RestorePath {
+            backup,
+            interval,
+            path,
+            destination,
+            overwrite,
+            skip_existing,
+            dry_run,
+            restore_permissions,
+        } = request;
+        let overwrite = overwrite || skip_existing;
         let not_found = |message: String| ImportError::rejected(ErrorKind::NotFound, message);
         let info = repository.backups().iter().find(|info| info.epoch == Epoch(backup));
         let info = info.ok_or_else(|| not_found(format!("the repository has no backup {backup}")))?;
@@ -226,6 +261,7 @@ impl ImportContext {
             stage,
             parent: parent.unwrap_or(Lin::ROOT),
             restores_permissions: restore_permissions,
+            skips_existing: skip_existing,
             ..PathRestore::default()
         });
         let commit = repository.head().map(|head| head.number);

@@ -54,6 +54,10 @@ pub enum Matching {
     FollowRenames,
     /// Directories are paired if they have the same path.
     ByName,
+    /// Like [`Self::ByName`], but no entry that the snapshot lacks is removed, nor a directory that has the name of a file.
+    Merge,
+    /// Like [`Self::Merge`], but nothing that exists is changed.
+    OnlyMissing,
 }
 
 /// A depth-first walk over both versions of a tree.
@@ -62,6 +66,7 @@ pub struct Comparison {
     live: View,
     present: Present,
     unreadable: Unreadable,
+    matching: Matching,
     pub notes: Notes,
     /// The inodes at the compared path, in the snapshot and live. Set only with [`Matching::FollowRenames`], which
     /// follows renames below them.
@@ -123,6 +128,7 @@ impl Comparison {
             live: present.live.clone(),
             unreadable: Unreadable::recorded(&present.live)?,
             present,
+            matching,
             notes: Notes::default(),
             roots: None,
             pending: Vec::new(),
@@ -154,6 +160,15 @@ impl Comparison {
             parent = this.directory(None, found, above, &parent.quotas)?;
         }
         let found = this.live_entry(&parent, &last)?;
+        let is_directory = |view: &View, lin| view.attributes(lin).map(|inode| inode.kind == FileKind::Directory);
+        if let Some(found) = found.filter(|_| this.is_merging())
+            && is_directory(&this.saved, source)? != is_directory(&this.live, found)?
+        {
+            let message = format!(
+                "{path}: only one of the source and the destination is a directory: give the whole path of the copy"
+            );
+            return Err(Failure::new(ErrorKind::InvalidRequest, ErrorCode::NotDirectory, message).into());
+        }
         this.findings.differences.is_missing = found.is_none();
         this.lacks_parent = parent.live.is_none();
         this.compare(&parent, last, Some(source), found)?;
@@ -189,6 +204,10 @@ impl Comparison {
             }
         }
         self.findings.growth.check(&self.live, "rollback")
+    }
+
+    const fn is_merging(&self) -> bool {
+        matches!(self.matching, Matching::Merge | Matching::OnlyMissing)
     }
 
     fn live_entry(&self, parent: &Directory, name: &Name) -> Result<Option<Lin>> {
@@ -231,7 +250,10 @@ impl Comparison {
     }
 
     fn compare_metadata(&mut self, directory: Directory) -> Result<()> {
-        let Some((source, copy)) = directory.saved.zip(directory.live) else { return Ok(()) };
+        // At another path, the live directory is not the saved one. It may be a home or a share, whose users must keep their access.
+        let is_kept = self.matching == Matching::OnlyMissing || self.present.is_elsewhere;
+        let both = directory.saved.zip(directory.live).filter(|_| !is_kept);
+        let Some((source, copy)) = both else { return Ok(()) };
         let mut saved = self.decide(source, Some(copy), &directory.path)?;
         let live = self.live.attributes(copy)?;
         // Changed entries are reported themselves, so the directory's time that follows from them is no difference.
@@ -269,7 +291,14 @@ impl Comparison {
                 is_renamed = true;
             }
         }
+        let is_directory = |inode: &Attributes| inode.kind == FileKind::Directory;
         let difference = match (&saved, &live) {
+            (None, _) if self.is_merging() => return Ok(false),
+            (Some(saved), Some(live))
+                if self.matching == Matching::OnlyMissing && !(is_directory(saved) && is_directory(live)) =>
+            {
+                return Ok(false);
+            }
             (Some(saved), Some(live)) if self.keep(saved, live, parent, &path)? => return Ok(false),
             (Some(saved), Some(_)) if self.unreadable.affects(&self.saved, saved.lin)? => return Ok(false),
             (Some(_), Some(_)) => Difference::Modified,
@@ -321,7 +350,9 @@ impl Comparison {
     ) -> Result<()> {
         let is_directory = |inode: &Attributes| inode.kind == FileKind::Directory;
         let both = saved.as_ref().zip(live.as_ref());
-        let replace = both.is_some_and(|(saved, live)| !is_directory(saved) && !is_directory(live));
+        // The cluster refuses to replace a directory, and the job then reports the path.
+        let replace =
+            both.is_some_and(|(saved, live)| !is_directory(saved) && (!is_directory(live) || self.is_merging()));
         if let Some(directory) = parent.live.filter(|_| both.is_some() && !replace) {
             self.temporary_names += 1;
             // Each attempt of the job reads a later revision, so it uses other names.
@@ -333,7 +364,7 @@ impl Comparison {
         if let Some((inode, directory)) = live.zip(parent.live) {
             self.findings.growth.unlink(&inode, &parent.quotas.now);
             let remove = |expect| Change::Remove { parent: directory, name: name.clone(), expect };
-            if is_directory(&inode) {
+            if is_directory(&inode) && !replace {
                 self.pending.push(Task::Remove(path.clone(), remove(Removal::Directory)));
                 self.pending.push(Task::List(self.directory(None, Some(inode.lin), path.clone(), &parent.quotas)?));
             } else if !replace {

@@ -1,5 +1,6 @@
 //! Validates requests for a restore from a snapshot or a rollback, and starts their jobs.
 
+use client::ExistingFiles;
 use cluster::ReplicatedState;
 use cluster::accounts::{actor_filter, read_directory};
 use control::job::Jobs;
@@ -10,6 +11,7 @@ use types::problem::{Remedy, Span};
 use types::{ErrorKind, Principal, Snapshot, SnapshotId, UseKind, User, UserRole, text};
 use wire::{ErrorCode, Failure, invalid_setting, v1};
 
+use crate::restore::Merge;
 use crate::undo::{ChangedBy, Gaps};
 use crate::{Rollback, SnapshotRestore};
 
@@ -33,7 +35,7 @@ pub struct SnapshotRestorer {
 }
 
 impl SnapshotRestorer {
-    /// Starts a job that restores a file or tree from a snapshot to a new path.
+    /// Starts a job that restores a file or tree from a snapshot.
     ///
     /// # Errors
     /// `Conflict` if the cluster is not the primary; `NotFound` if the snapshot does not exist; `InvalidRequest` if a path is
@@ -52,7 +54,7 @@ impl SnapshotRestorer {
     pub async fn start_rollback(&self, principal: Principal, request: v1::StartRollbackRequest) -> Result<v1::Job> {
         let v1::StartRollbackRequest { snapshot, path, dry_run, restore_permissions, .. } = request.clone();
         self.check_primary().await?;
-        let in_place = v1::StartFromSnapshotRequest { snapshot, destination: path.clone(), path };
+        let in_place = v1::StartFromSnapshotRequest { snapshot, destination: path.clone(), path, ..Default::default() };
         let restore = self.snapshot_restore(in_place).await?;
         let changed_by = self.state.read(move |view| select_changes(&view, &request)).await?;
         let undo_snapshot = undo_snapshot_name("rollback", &self.seed);
@@ -74,7 +76,7 @@ impl SnapshotRestorer {
 
     /// Validates a request and returns the parameters of its job.
     async fn snapshot_restore(&self, request: v1::StartFromSnapshotRequest) -> Result<SnapshotRestore> {
-        let v1::StartFromSnapshotRequest { snapshot, path, destination } = request;
+        let v1::StartFromSnapshotRequest { snapshot, path, destination, overwrite, skip_existing } = request;
         if path.len().max(destination.len()) > PATH_LENGTH_MAX {
             return Err(invalid_setting(format!("a path has at most {PATH_LENGTH_MAX} bytes")));
         }
@@ -82,8 +84,19 @@ impl SnapshotRestorer {
         wire::require_covered(&found, &path)?;
         let Snapshot { id: snapshot, name: snapshot_name, .. } = found;
         let session_label = format!("snapshot restore {:016x}", self.seed.u64());
-        let destination = destination.into();
-        Ok(SnapshotRestore { snapshot, snapshot_name, path: path.into(), destination, session_label })
+        let merge = match ExistingFiles::of(overwrite, skip_existing) {
+            ExistingFiles::Refuse => None,
+            ExistingFiles::Skip => Some(Merge::Skip),
+            ExistingFiles::Replace => Some(Merge::Replace { undo_snapshot: undo_snapshot_name("restore", &self.seed) }),
+        };
+        Ok(SnapshotRestore {
+            snapshot,
+            snapshot_name,
+            path: path.into(),
+            destination: destination.into(),
+            session_label,
+            merge,
+        })
     }
 }
 

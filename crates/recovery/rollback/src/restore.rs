@@ -1,4 +1,4 @@
-//! The job that restores a file or tree from a snapshot to a new path.
+//! The job that restores a file or tree from a snapshot: to a new path, or into one that exists.
 //!
 //! The job connects to its own node as a client and works in a session, which pins the snapshot. If its node is lost,
 //! another node runs a new attempt. The rollback job opens its session in the same way.
@@ -11,17 +11,17 @@ use runtime::{OnError, Tasks};
 use serde::{Deserialize, Serialize};
 use types::problem::Problem;
 use types::{Action, ErrorKind, Operation, OperationError, SnapshotId, path_components};
-use wire::v1::{self, RestoreJob, RestorePhase, restore_job};
+use wire::v1::{self, RestoreJob, RestorePhase, RollbackJob, restore_job};
 use wire::{Failure, JobName};
 
 use crate::copy::{Restored, TreeCopy};
 use crate::settings::reattach;
 use crate::survey::Survey;
-use crate::{Safeguards, SnapshotRestorer};
+use crate::{Rollback, Safeguards, SnapshotRestorer};
 
 /// The stored parameters of a job that restores a path of a snapshot. A repeated attempt keeps the files that earlier
 /// attempts have restored, and adds the rest.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct SnapshotRestore {
     pub(crate) snapshot: SnapshotId,
     pub(crate) snapshot_name: String,
@@ -32,6 +32,27 @@ pub struct SnapshotRestore {
     /// The label of the job's client sessions. It is unique to the job, so that an attempt can find and close the
     /// sessions of earlier attempts.
     pub(crate) session_label: String,
+    /// Set if the destination may exist.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) merge: Option<Merge>,
+}
+
+/// How a restore treats the files at its destination. Those that the snapshot lacks always stay.
+#[derive(Clone, Serialize, Deserialize)]
+pub enum Merge {
+    /// They stay as they are.
+    Skip,
+    /// Those that differ are replaced, after a snapshot with this name has been taken.
+    Replace { undo_snapshot: String },
+}
+
+/// What a restore has done.
+struct Outcome {
+    restored: Restored,
+    /// The notes on permissions, and a message for each export, quota or placement rule that is back with its directory.
+    warnings: Vec<Problem>,
+    /// Set if the destination was allowed to exist.
+    changes: Option<v1::InPlaceChanges>,
 }
 
 /// What one attempt of a job works with.
@@ -82,11 +103,21 @@ impl JobKind for SnapshotRestore {
 
     async fn run(&self, restorer: &SnapshotRestorer, progress: &Progress) -> Result<RestoreJob, JobError> {
         let (session, guard) = Box::pin(self.open_session(restorer, progress)).await?;
-        let result = Box::pin(self.restore(Attempt { session: &session, state: &restorer.state, progress })).await;
+        let attempt = Attempt { session: &session, state: &restorer.state, progress };
+        let result = match &self.merge {
+            None => Box::pin(self.restore(attempt)).await,
+            Some(merge) => Box::pin(self.merge(merge, attempt)).await,
+        };
         guard.close().await;
-        let (Restored { counts, failed, failures }, warnings) = result?;
+        let Outcome { restored: Restored { counts, failed, failures }, warnings, changes } = result?;
         let destination = self.destination.clone().into();
-        let path = v1::RestorePath { path: self.path.clone().into(), destination, ..v1::RestorePath::default() };
+        let path = v1::RestorePath {
+            path: self.path.clone().into(),
+            destination,
+            overwrite: matches!(self.merge, Some(Merge::Replace { .. })),
+            skip_existing: matches!(self.merge, Some(Merge::Skip)),
+            ..v1::RestorePath::default()
+        };
         Ok(RestoreJob {
             url: format!("snapshot {}", self.snapshot_name),
             scope: Some(restore_job::Scope::Path(path)),
@@ -95,6 +126,7 @@ impl JobKind for SnapshotRestore {
             total: Some(counts),
             failed,
             failures,
+            changes,
             warnings: warnings.into_iter().map(|warning| warning.or_code(wire::ErrorCode::Warning).into()).collect(),
             ..RestoreJob::default()
         })
@@ -130,11 +162,36 @@ impl SnapshotRestore {
         Ok(())
     }
 
-    /// Copies the tree. Returns the counts and failures, the notes on permissions, and a message for each export, quota or placement rule that
-    /// was reattached to a directory restored at its original path.
-    async fn restore(&self, attempt: Attempt<'_>) -> Result<(Restored, Vec<Problem>), JobError> {
+    /// Restores into a destination that may exist, as a rollback that removes nothing.
+    async fn merge(&self, merge: &Merge, attempt: Attempt<'_>) -> Result<Outcome, JobError> {
+        let destination = parse(&self.destination)?;
+        if self.is_elsewhere() && destination.last().is_some() {
+            destination.split_destination().map_err(|error| job_error(error.into()))?;
+        }
+        let undo_snapshot =
+            if let Merge::Replace { undo_snapshot } = merge { undo_snapshot.clone() } else { String::new() };
+        let rollback = Rollback {
+            restore: self.clone(),
+            undo_snapshot,
+            dry_run: false,
+            changed_by: None,
+            restores_permissions: false,
+        };
+        let (report, counts) = Box::pin(rollback.roll_back(attempt)).await?;
+        let RollbackJob { changes, failed, failures, permission_notes, reattached, .. } = report;
+        let warnings =
+            permission_notes.into_iter().map(Problem::from).chain(reattached.into_iter().map(Problem::opaque));
+        Ok(Outcome { restored: Restored { counts, failed, failures }, warnings: warnings.collect(), changes })
+    }
+
+    /// Returns whether the files return to another path than they had.
+    pub(crate) fn is_elsewhere(&self) -> bool {
+        path_components(&self.path).ne(path_components(&self.destination))
+    }
+
+    /// Copies the tree to a new path.
+    async fn restore(&self, attempt: Attempt<'_>) -> Result<Outcome, JobError> {
         let Attempt { session, state, progress } = attempt;
-        let parse = |path: &[u8]| FilePath::new(path.to_vec()).map_err(|error| job_error(error.into()));
         let source = parse(&self.path)?;
         let destination = parse(&self.destination)?;
         let snapshot = self.snapshot;
@@ -155,7 +212,7 @@ impl SnapshotRestore {
             messages = safeguards.notes.lines();
             messages.extend(safeguards.attached.into_iter().map(Problem::opaque));
         }
-        if path_components(&self.path).eq(path_components(&self.destination)) {
+        if !self.is_elsewhere() {
             let top = restore.created_parent.take().unwrap_or(destination);
             let reattached =
                 reattach(state, Provenance::Snapshot(view), top.as_bytes()).await.map_err(Failure::from)?;
@@ -164,8 +221,12 @@ impl SnapshotRestore {
         let mut restored = restore.restored().clone();
         restored.failed += survey.failed;
         restored.failures.extend(survey.failures);
-        Ok((restored, messages))
+        Ok(Outcome { restored, warnings: messages, changes: None })
     }
+}
+
+pub fn parse(path: &[u8]) -> Result<FilePath, JobError> {
+    FilePath::new(path.to_vec()).map_err(|error| job_error(error.into()))
 }
 
 /// Converts a client error. An outage or an expired session only interrupts the job, which is then attempted again; any

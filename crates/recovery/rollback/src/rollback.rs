@@ -11,6 +11,7 @@ use client::{FilePath, Session};
 use cluster::leases::Holders;
 use cluster::{ClusterError, ReplicatedState};
 use control::job::{JobError, JobKind, Progress};
+use import::permissions::Present;
 use import::{Provenance, in_place};
 use namespace::View;
 use runtime::blocking;
@@ -18,13 +19,13 @@ use serde::{Deserialize, Serialize};
 use types::problem::Span;
 use types::{Action, Change, ErrorKind, Lin, Operation, QuotaOperation, text};
 use wire::Failure;
-use wire::v1::RollbackJob;
+use wire::v1::{RestoreCounts, RollbackJob};
 
 use crate::SnapshotRestorer;
 use crate::comparison::{Comparison, Matching, Steps};
 use crate::copy::TreeCopy;
 use crate::moves::{Mover, Moves};
-use crate::restore::{Attempt, SnapshotRestore, job_error};
+use crate::restore::{Attempt, Merge, SnapshotRestore, job_error, parse};
 use crate::safeguards::{Safeguards, present};
 use crate::settings::reattach;
 use crate::survey::Survey;
@@ -33,7 +34,7 @@ use crate::undo::{ChangedBy, Undo};
 /// The stored parameters of a job that rolls a path back to a snapshot, in place.
 #[derive(Serialize, Deserialize)]
 pub struct Rollback {
-    /// The snapshot and the path to roll back. A rollback works in place, so `destination` equals `path`.
+    /// The snapshot and the path to roll back. Only in a restore into existing files may `destination` differ from `path`.
     pub(crate) restore: SnapshotRestore,
     /// The name of the undo snapshot, which the job takes before it changes anything. The name is fixed when the job
     /// starts, so that all attempts share one snapshot.
@@ -73,7 +74,7 @@ impl JobKind for Rollback {
         let (session, guard) = Box::pin(self.restore.open_session(restorer, progress)).await?;
         let result = Box::pin(self.roll_back(Attempt { session: &session, state: &restorer.state, progress })).await;
         guard.close().await;
-        Ok(RollbackJob { restore_permissions: self.restores_permissions, ..result? })
+        Ok(RollbackJob { restore_permissions: self.restores_permissions, ..result?.0 })
     }
 }
 
@@ -87,14 +88,18 @@ struct Versions {
     /// The inode that the snapshot has at `path`.
     source: Lin,
     may_widen: bool,
+    is_elsewhere: bool,
 }
 
 impl Versions {
     /// Starts a comparison of both versions.
     async fn compare(&self, matching: Matching) -> Result<Comparison, Failure> {
-        let Self { saved, live, path, source, may_widen } = self.clone();
-        Ok(blocking(move || Comparison::start(present(&saved, live, may_widen)?, saved, &path, source, matching))
-            .await?)
+        let Self { saved, live, path, source, may_widen, is_elsewhere } = self.clone();
+        let start = move || {
+            let present = Present { is_elsewhere, ..present(&saved, live, may_widen)? };
+            Comparison::start(present, saved, &path, source, matching)
+        };
+        Ok(blocking(start).await?)
     }
 
     /// Runs a whole comparison and discards its steps, for callers that need only its summary, such as the differences
@@ -120,28 +125,40 @@ impl Rollback {
     /// Selects the mounts that may have buffered changes under the path. They must commit those before the rollback
     /// reads the live files.
     pub(crate) fn holders(&self) -> Holders {
-        Holders::OnPaths(vec![self.restore.path.clone()])
+        Holders::OnPaths(vec![self.restore.destination.clone()])
     }
 
-    async fn roll_back(&self, attempt: Attempt<'_>) -> Result<RollbackJob, JobError> {
+    /// Returns how a comparison pairs the entries. A rollback does so as `own` says.
+    const fn matching(&self, own: Matching) -> Matching {
+        match self.restore.merge {
+            None => own,
+            Some(Merge::Skip) => Matching::OnlyMissing,
+            Some(Merge::Replace { .. }) => Matching::Merge,
+        }
+    }
+
+    /// Returns the report, and what has been copied.
+    pub(crate) async fn roll_back(&self, attempt: Attempt<'_>) -> Result<(RollbackJob, RestoreCounts), JobError> {
         let Attempt { session, state, progress } = attempt;
         let snapshot = self.restore.snapshot;
-        let path = FilePath::new(self.restore.path.clone()).map_err(|error| job_error(error.into()))?;
+        let (origin, path) = (parse(&self.restore.path)?, parse(&self.restore.destination)?);
+        let mut counts = RestoreCounts::default();
         session.pin_snapshot(snapshot, "rollback").await.map_err(job_error)?;
-        let source = session.client().find_in_snapshot(&path, snapshot).await.map_err(job_error)?;
+        let source = session.client().find_in_snapshot(&origin, snapshot).await.map_err(job_error)?;
 
         progress.begin("comparing");
         state.flush_holders(self.holders()).await.map_err(Failure::from)?;
         if let Some(changed_by) = &self.changed_by {
             let undo = Undo { job: self, changed_by, session, state, root: source };
-            return Box::pin(undo.run(progress)).await;
+            return Ok((Box::pin(undo.run(progress)).await?, counts));
         }
-        let survey = Box::pin(Survey::of(state, snapshot, source, path.clone()));
+        let survey = Box::pin(Survey::of(state, snapshot, source, origin));
         let Survey { failed, failures, .. } = survey.await.map_err(Failure::from)?;
         let live = state.read(Ok::<_, ClusterError>).await.map_err(Failure::from)?;
         let saved = live.at_covered(snapshot).map_err(ClusterError::from).map_err(Failure::from)?;
-        let versions = Versions { saved: saved.clone(), live, path, source, may_widen: self.restores_permissions };
-        let mut plan = Box::pin(versions.compare_all(Matching::FollowRenames)).await?;
+        let (may_widen, is_elsewhere) = (self.restores_permissions, self.restore.is_elsewhere());
+        let versions = Versions { saved: saved.clone(), live, path, source, may_widen, is_elsewhere };
+        let mut plan = Box::pin(versions.compare_all(self.matching(Matching::FollowRenames))).await?;
         let permission_notes = plan.notes.lines().into_iter().map(Into::into).collect();
         let checked = blocking(move || plan.check_quotas().map(|()| (plan.findings.differences, plan.moves))).await;
         let (differences, moves) = checked.map_err(Failure::from)?;
@@ -150,27 +167,29 @@ impl Rollback {
         let is_idle = self.dry_run || (differences.is_empty() && !progress.is_repeated());
         let undo_snapshot = if is_idle { String::new() } else { self.undo_snapshot.clone() };
         let snapshot = self.restore.snapshot_name.clone();
-        let changes = Some(differences.describe(&self.restore.path, self.dry_run, undo_snapshot));
+        let changes = Some(differences.describe(&self.restore.destination, self.dry_run, undo_snapshot));
         let mut report =
             RollbackJob { snapshot, changes, permission_notes, failed, failures, ..RollbackJob::default() };
         if self.dry_run {
-            return Ok(report);
+            return Ok((report, counts));
         }
 
         if !is_idle {
             self.prepare(session, state).await?;
             let applied = Box::pin(self.apply(versions, &moves, attempt)).await;
             let copy = applied.map_err(|error| self.with_undo_snapshot(error))?;
+            counts = copy.restored().counts;
             report.failed += copy.restored().failed;
             report.failures.extend_from_slice(&copy.restored().failures);
             report.reattached.extend(copy.safeguards.into_iter().flat_map(|safeguards| safeguards.attached));
         }
         // Reattach exports, quotas and placement rules even if no file differs: an earlier job may have been cancelled
         // just before this step.
-        let settings =
-            Box::pin(reattach(state, Provenance::Snapshot(saved), &self.restore.path)).await.map_err(Failure::from)?;
-        report.reattached.extend(settings);
-        Ok(report)
+        if !is_elsewhere {
+            let settings = Box::pin(reattach(state, Provenance::Snapshot(saved), &self.restore.path)).await;
+            report.reattached.extend(settings.map_err(Failure::from)?);
+        }
+        Ok((report, counts))
     }
 
     /// Prepares for the first change: exempts the session from quotas, since it adds files before it removes others,
@@ -180,6 +199,10 @@ impl Rollback {
         state.flush_holders(self.holders()).await.map_err(Failure::from)?;
         let exempt = Operation::Quota(QuotaOperation::Exempt { session: session.id() });
         state.propose(exempt).await.map_err(Failure::from)?;
+        // A restore that only adds needs no undo snapshot.
+        if self.undo_snapshot.is_empty() {
+            return Ok(());
+        }
         let take = Operation::Change(Change::cluster_snapshot(self.undo_snapshot.clone()));
         match state.propose(take).await.map_err(Failure::from) {
             Err(failure) if failure.kind != ErrorKind::AlreadyExists => Err(failure.into()),
@@ -189,7 +212,10 @@ impl Rollback {
 
     /// Adds the name of the undo snapshot to a fatal error, so that the user can revert a half-finished rollback.
     pub(crate) fn with_undo_snapshot(&self, error: JobError) -> JobError {
-        let JobError::Failed(failure) = error else { return error };
+        let failure = match error {
+            JobError::Failed(failure) if !self.undo_snapshot.is_empty() => failure,
+            other => return other,
+        };
         let message = text!(
             "{}; the state before the rollback is in snapshot {}",
             failure.message,
@@ -213,12 +239,14 @@ impl Rollback {
 
         // Read the live files again, so that what clients wrote during the first comparison is rolled back too.
         versions.live = state.read(Ok::<_, ClusterError>).await.map_err(Failure::from)?;
-        let Comparison { kept, lacks_parent, .. } = Box::pin(versions.compare_all(Matching::ByName)).await?;
+        let matching = self.matching(Matching::ByName);
+        let Comparison { kept, lacks_parent, .. } = Box::pin(versions.compare_all(matching)).await?;
         progress.begin("cloning");
         let path = &versions.path;
         let mut restore = TreeCopy::empty(session, snapshot, kept);
         if lacks_parent {
-            let start = TreeCopy::start(session, snapshot, path, path, false, Some(safeguards));
+            let origin = parse(&self.restore.path)?;
+            let start = TreeCopy::start(session, snapshot, &origin, path, false, Some(safeguards));
             restore = Box::pin(start).await.map_err(job_error)?;
         } else {
             Box::pin(safeguards.attach_existing()).await.map_err(job_error)?;
@@ -229,7 +257,7 @@ impl Rollback {
         }
         // Both views are immutable, so this pass and the one for removals below see the same steps. Neither has to keep
         // them in memory.
-        let mut comparison = versions.compare(Matching::ByName).await?;
+        let mut comparison = versions.compare(matching).await?;
         let mut exchanges = Vec::new();
         loop {
             while Box::pin(restore.step()).await.map_err(job_error)? {
@@ -243,7 +271,7 @@ impl Rollback {
         }
 
         progress.begin("removing");
-        let mut comparison = versions.compare(Matching::ByName).await?;
+        let mut comparison = versions.compare(matching).await?;
         while let (rest, Some(steps)) = advance(comparison).await? {
             restore.apply(steps.removals).await.map_err(job_error)?;
             for (source, copy, path) in steps.updates {

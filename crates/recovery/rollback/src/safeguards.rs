@@ -10,7 +10,7 @@ use import::in_place::lookup;
 use import::permissions::{Decision, Notes, Present};
 use import::{Provenance, RestoredTree};
 use namespace::View;
-use types::{Lin, path_components};
+use types::Lin;
 
 use crate::SnapshotRestore;
 use crate::copy::{RestoreEntry, Result};
@@ -36,7 +36,7 @@ pub fn present(saved: &View, live: View, may_widen: bool) -> Result<Present, Clu
 
 impl Safeguards {
     pub(crate) async fn new(state: &ReplicatedState, job: &SnapshotRestore, may_widen: bool) -> Result<Self> {
-        let is_elsewhere = path_components(&job.path).ne(path_components(&job.destination));
+        let is_elsewhere = job.is_elsewhere();
         let (own, snapshot, path) = (state.clone(), job.snapshot, job.path.clone());
         let read = move |live: View| -> Result<Self, ClusterError> {
             let saved = live.at_covered(snapshot)?;

@@ -80,7 +80,7 @@ impl ReplicatedState {
             wire::warning::add(
                 "this cluster is a standby, and keeps only its SMB addresses and the users that it has blocked: \
                  the primary's next backup overwrites other changes to exports, accounts, blocks, \
-                 share links and quotas, so make them there too",
+                 links and quotas, so make them there too",
             );
         }
         // Scheduled work must not wait for clients, and jobs flush at the points that they choose.

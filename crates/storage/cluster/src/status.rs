@@ -61,7 +61,7 @@ pub struct NodeReporter {
     /// The `host:port` at which this node serves NFS, if it does.
     pub nfs_address: Option<String>,
     /// The public URL at which this node serves share links, if it does.
-    pub share_url: Option<String>,
+    pub share_url: watch::Receiver<Option<String>>,
     /// The newest format level that this program supports.
     pub format_level: u32,
 }
@@ -118,7 +118,7 @@ impl LocalStatus for NodeReporter {
                 state_samples: self.samples.samples(),
                 tasks: self.tasks.reports().into_iter().map(task_status).collect(),
                 nfs_address: self.nfs_address.clone().unwrap_or_default(),
-                share_url: self.share_url.clone().unwrap_or_default(),
+                share_url: self.share_url.borrow().clone().unwrap_or_default(),
                 // Keeps the version a string in the optimized program, where a test edits it to imitate another release.
                 version: std::hint::black_box(env!("CARGO_PKG_VERSION")).to_owned(),
                 format_level: self.format_level,

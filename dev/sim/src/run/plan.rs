@@ -10,7 +10,7 @@ use crate::faults::{
     SlowDisk, SlowLink, Takeover,
 };
 use crate::services::{SiteFault, SiteProblem, Sites};
-use crate::workloads::{Admin, Backups, Files, Nfs, Overwrites, Registers, Rotations, Snapshots, Undo};
+use crate::workloads::{Admin, Backups, Deletions, Files, Nfs, Overwrites, Registers, Rotations, Snapshots, Undo};
 use crate::world::STALL;
 use crate::{Fault, Run, Workload, World};
 
@@ -59,6 +59,7 @@ pub const FAULT_NAMES: &[&str] = &[
     STALL,
     "swapped-disks",
     "takeover",
+    "tree-deletion",
     "undo",
     "wrong-site-bytes",
     "wrong-site-status",
@@ -103,6 +104,9 @@ impl Plan {
             // It has a seed of its own, so that it does not change the other choices.
             if world.seed("has-undo").below(3) == 0 {
                 plan.workloads.push(|run| Box::new(Undo::new(run)));
+            }
+            if world.seed("has-deletions").below(3) == 0 {
+                plan.workloads.push(|run| Box::new(Deletions::new(run)));
             }
             if world.seed("has-overwrites").below(2) == 0 {
                 plan.workloads.push(|run| Box::new(Overwrites::new(run)));

@@ -2,6 +2,7 @@
 
 mod admin;
 pub(crate) mod backups;
+mod deletions;
 pub(crate) mod files;
 pub(crate) mod nfs;
 pub(crate) mod operator;
@@ -14,6 +15,7 @@ mod undo;
 
 pub use admin::Admin;
 pub use backups::Backups;
+pub(crate) use deletions::Deletions;
 pub use files::Files;
 pub use nfs::Nfs;
 pub(crate) use overwrites::Overwrites;

@@ -40,6 +40,10 @@ pub struct Edit {
 pub struct NewOwner {
     pub uid: Option<u32>,
     pub gid: Option<u32>,
+    /// If set, the job changes only the files of this user that have no hard link outside its tree. Such a link may be to a file
+    /// that the user has left in a department's share.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub from: Option<u32>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,6 +78,11 @@ impl Edit {
             remove: remove.iter().map(|who| directory.trustee(who)).collect::<Result<_, _>>()?,
             ..Self::default()
         })
+    }
+
+    /// Returns an edit that changes only the owner.
+    pub fn giving_to(owner: NewOwner) -> Self {
+        Self { owner: Some(owner), ..Self::default() }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -193,7 +202,7 @@ impl Acls {
     }
 
     /// Like `chown(2)`, it keeps a program from running as its new owner. A Windows ACL would still name the former one.
-    fn given_to(&self, NewOwner { uid, gid }: NewOwner) -> Vec<Change> {
+    fn given_to(&self, NewOwner { uid, gid, .. }: NewOwner) -> Vec<Change> {
         let Attributes { lin, mode, .. } = self.file;
         if uid.is_none_or(|uid| uid == self.file.uid) && gid.is_none_or(|gid| gid == self.file.gid) {
             return Vec::new();
@@ -375,7 +384,7 @@ pub(super) mod tests {
 
     #[test]
     fn program_does_not_run_as_its_new_owner() {
-        let edit = |uid| Edit { owner: Some(NewOwner { uid: Some(uid), gid: None }), ..Edit::default() };
+        let edit = |uid| Edit { owner: Some(NewOwner { uid: Some(uid), gid: None, from: None }), ..Edit::default() };
         let program = new(FileKind::File, 0o6755);
         assert_eq!(after(program.clone(), &program.edited(&edit(5))).file.mode, 0o755);
         assert_eq!(program.edited(&edit(program.file.uid)), []);

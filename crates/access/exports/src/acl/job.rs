@@ -9,7 +9,9 @@ use control::job::{self, JobError, JobKind, Progress};
 use namespace::{Accessor, View};
 use serde::{Deserialize, Serialize};
 use types::problem::{Remedy, Span};
-use types::{Action, Change, Directory, ErrorKind, Export, FileKind, Lin, Name, Permissions, Principal, text};
+use types::{
+    Action, Attributes, Change, Directory, ErrorKind, Export, FileKind, Lin, Name, Permissions, Principal, text,
+};
 use wire::{ErrorCode, Failure, JobName, v1};
 
 use super::{Acls, Audience, Edit, commit, read};
@@ -135,7 +137,11 @@ impl EditTree {
             let file = Acls::read(view, entry.lin)?;
             let is_restricted =
                 cursor.is_restricted || self.usual.as_ref().is_some_and(|usual| file.is_restricted(usual));
-            let changes = if is_restricted { file.narrowed(&self.edit, accounts) } else { file.edited(&self.edit) };
+            let changes = match is_restricted {
+                _ if self.spares(view, &file.file)? => Vec::new(),
+                true => file.narrowed(&self.edit, accounts),
+                false => file.edited(&self.edit),
+            };
             if is_restricted && !cursor.is_restricted && self.grants_anything() {
                 let parent = view.directory_path(*directory)?.unwrap_or_default();
                 let parent = client::printable(parent.strip_suffix(b"/").unwrap_or(&parent[..]));
@@ -151,6 +157,19 @@ impl EditTree {
             page.changes.push(Acls::read(view, self.root)?.edited(&self.edit));
         }
         Ok(page)
+    }
+
+    /// Returns whether a handover leaves a file as it is.
+    fn spares(&self, view: &View, file: &Attributes) -> Result<bool> {
+        let Some(from) = self.edit.owner.and_then(|owner| owner.from) else { return Ok(false) };
+        if file.uid == from && file.kind != FileKind::Directory && file.nlink > 1 {
+            for (parent, _) in view.links(file.lin)? {
+                if !view.is_beneath(parent, self.root)? {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(file.uid != from)
     }
 
     /// Edits the whole tree. A file whose change is rejected does not stop the walk, because the edit may be

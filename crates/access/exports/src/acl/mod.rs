@@ -6,6 +6,7 @@
 mod edit;
 pub mod export;
 mod job;
+pub mod moves;
 mod path;
 pub mod report;
 mod restricted;

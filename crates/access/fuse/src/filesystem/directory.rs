@@ -23,7 +23,8 @@ pub(super) struct Listing<T> {
     directory: FileAttr,
     /// The FUSE directory offset of the first entry, which may be a dot.
     offset: u64,
-    entries: Vec<(Name, T)>,
+    /// Each with the offset of its successor.
+    entries: Vec<(u64, Name, T)>,
 }
 
 impl<T> Listing<T> {
@@ -33,8 +34,7 @@ impl<T> Listing<T> {
     }
 
     fn entries(&self) -> impl Iterator<Item = (u64, &OsStr, &T)> {
-        let offsets = self.offset.max(DOTS.len() as u64) + 1..;
-        offsets.zip(&self.entries).map(|(next, (name, entry))| (next, OsStr::from_bytes(name.as_bytes()), entry))
+        self.entries.iter().map(|(next, name, entry)| (*next, OsStr::from_bytes(name.as_bytes()), entry))
     }
 }
 
@@ -53,12 +53,25 @@ impl State {
             // `rewinddir` must show the current contents.
             *reader = DirectoryReader::new(self.node(ino)?);
         }
-        let entries = match reader.read(&self.vfs, (offset as usize).saturating_sub(DOTS.len())).await {
-            // Another client has removed the directory.
-            Err(error) if error.0 == Errno::STALE && self.inodes.deleted(ino).is_some() => &[],
-            result => result?,
-        };
-        let entries = entries.iter().take(limit.max(1)).map(|entry| (entry.name.clone(), entry.clone())).collect();
+        let mut entries = Vec::new();
+        let mut next = offset.max(DOTS.len() as u64);
+        // An empty reply would end the listing, so one that has only an unlisted entry goes on.
+        while entries.is_empty() {
+            let page = match reader.read(&self.vfs, next as usize - DOTS.len()).await {
+                // Another client has removed the directory.
+                Err(error) if error.0 == Errno::STALE && self.inodes.deleted(ino).is_some() => &[],
+                result => result?,
+            };
+            if page.is_empty() {
+                break;
+            }
+            for entry in page.iter().take(limit.max(1)) {
+                next += 1;
+                if !self.is_unlisted(ino, entry).await? {
+                    entries.push((next, entry.name.clone(), entry.clone()));
+                }
+            }
+        }
         let stat = self.stat(ino).await?;
         Ok(Listing { directory: self.attr(&stat).await?, offset, entries })
     }
@@ -74,7 +87,7 @@ impl State {
         let parent = self.node(ino)?;
         let Listing { directory, offset, entries: listed } = self.list(ino, handle, offset, limit).await?;
         let mut stats = Vec::with_capacity(listed.len());
-        for (_, entry) in &listed {
+        for (_, _, entry) in &listed {
             stats.push(self.vfs.stat_listed(entry).await?);
         }
         let mut attrs = Vec::with_capacity(stats.len());
@@ -83,9 +96,9 @@ impl State {
         }
         // Only now, so that no wait comes between granting a name's lifetime and the reply.
         let mut entries = Vec::with_capacity(listed.len());
-        for (((name, _), stat), attr) in listed.into_iter().zip(stats).zip(attrs) {
+        for (((next, name, _), stat), attr) in listed.into_iter().zip(stats).zip(attrs) {
             let found = self.found_with(parent, &name, stat, attr);
-            entries.push((name, found));
+            entries.push((next, name, found));
         }
         Ok(Listing { directory, offset, entries })
     }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use fuser::INodeNo;
 use rustix::io::Errno;
 use types::{Acl, Attributes, Export, FileKind, NAME_LENGTH_MAX, Name, NewInode, Removal, RenameMode};
-use vfs::{Node, Requester, Result, View};
+use vfs::{DirectoryEntry, Node, Requester, Result, View};
 
 use super::State;
 use super::homes::{account_name, as_node};
@@ -49,11 +49,29 @@ impl State {
 
     /// Fails if an entry is the directory of the recycle bins. Under another name, nothing would empty them.
     pub(super) async fn check_may_rename(&self, parent: Node, name: &Name) -> Result<()> {
-        if !self.has_bins.load(Ordering::Relaxed) || name.as_bytes() != Export::RECYCLE_BINS.as_bytes() {
-            return Ok(());
+        if self.may_hold_bins(name) && self.is_for_bins(&self.vfs.lookup(parent, name).await?.attributes, 0).await? {
+            return Err(Errno::ACCESS.into());
         }
-        let found = self.vfs.lookup(parent, name).await?;
-        if self.is_for_bins(&found.attributes, 0).await? { Err(Errno::ACCESS.into()) } else { Ok(()) }
+        Ok(())
+    }
+
+    /// Returns whether listings leave an entry out, because it is the directory of the recycle bins. A user who selects everything
+    /// and deletes it would otherwise delete the bin too, with the files that have just arrived there.
+    /// Further down, it is that of another share or a copy, and would keep its directory from being removed.
+    pub(super) async fn is_unlisted(&self, directory: INodeNo, entry: &DirectoryEntry) -> Result<bool> {
+        let is_top = || self.place_of(directory).is_ok_and(|place| place.path.is_empty());
+        if !self.may_hold_bins(&entry.name) || entry.node.view != View::Head || !is_top() {
+            return Ok(false);
+        }
+        match Box::pin(self.is_for_bins(&entry.attributes, 0)).await {
+            // It has just been removed.
+            Err(error) if error.0 == Errno::STALE => Ok(true),
+            result => result,
+        }
+    }
+
+    fn may_hold_bins(&self, name: &Name) -> bool {
+        self.has_bins.load(Ordering::Relaxed) && name.as_bytes() == Export::RECYCLE_BINS.as_bytes()
     }
 
     async fn mark_of(&self, directory: Node) -> Result<Option<Bytes>> {
@@ -122,21 +140,38 @@ impl State {
         let bins = self.prepare_directory(place.top, &name, directory(0, 0o755)).await?;
         let name = self.bin_names.get_or_insert_async(&uid, account_name(uid)).await?;
         let mut current = self.prepare_directory(bins, &name, directory(uid, 0o700)).await?;
+        let own_alias = self.alias_of(place.top).await?;
         for step in &place.path {
-            current = self.prepare_directory(current, &step.name, self.counterpart(step.node, uid).await?).await?;
+            let mut inode = self.counterpart(step.node).await?;
+            // The access list of a nested export grants nothing in the bin, so only an owner could enter.
+            if self.alias_of(step.node).await?.is_some_and(|alias| Some(alias) != own_alias) {
+                inode.uid = uid;
+            }
+            current = self.prepare_directory(current, &step.name, inode).await?;
         }
         Ok(current)
     }
 
-    /// Describes a directory with the permissions of `original`, so that one which is moved back is as open or closed as before.
-    async fn counterpart(&self, original: Node, uid: u32) -> Result<NewInode> {
-        let Attributes { mode, gid, .. } = self.vfs.stat(original).await?.attributes;
-        let mut inode = NewInode { uid, gid, ..NewInode::new(FileKind::Directory, mode | 0o700) };
+    /// Returns the alias of the access list to which a directory's ACL refers, if it does.
+    async fn alias_of(&self, directory: Node) -> Result<Option<u32>> {
+        Ok(self
+            .vfs
+            .find_xattr(directory, Acl::ACCESS)
+            .await?
+            .as_deref()
+            .and_then(Acl::decode)
+            .and_then(|acl| acl.alias()))
+    }
+
+    /// Describes a directory with the owner and permissions of `original`, so that one which is moved back is as it was. Whoever
+    /// could delete from the original can therefore move files into the counterpart and out of it.
+    async fn counterpart(&self, original: Node) -> Result<NewInode> {
+        let Attributes { mode, uid, gid, .. } = self.vfs.stat(original).await?.attributes;
+        let mut inode = NewInode { uid, gid, ..NewInode::new(FileKind::Directory, mode) };
         for name in [Acl::ACCESS, Acl::DEFAULT] {
             let Some(acl) = self.vfs.find_xattr(original, name).await?.as_deref().and_then(Acl::decode) else {
                 continue;
             };
-            let acl = if name == Acl::ACCESS { acl.with_mode(inode.mode) } else { acl };
             inode.xattrs.push((Bytes::from_static(name), acl.encode()));
         }
         Ok(inode)

@@ -282,9 +282,14 @@ impl Directory {
         }
     }
 
+    /// Iterates over all local and domain accounts, by UID.
+    pub fn accounts(&self) -> impl Iterator<Item = &Credentials> {
+        self.credentials.values()
+    }
+
     /// Iterates over the accounts that are known to be in a group.
     pub fn members(&self, gid: u32) -> impl Iterator<Item = &Credentials> {
-        self.credentials.values().filter(move |account| account.is_in_group(gid))
+        self.accounts().filter(move |account| account.is_in_group(gid))
     }
 
     /// Returns the asserted groups that the cluster knows, and that the account with the asserted UID is not in.

@@ -60,6 +60,9 @@ pub struct Export {
     /// How long the files that SMB users delete stay in their recycle bins, if they have any.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub recycle_bin: Option<Duration>,
+    /// The size limit, in bytes, of each home that has no quota of its own.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub home_quota: Option<u64>,
 }
 
 /// An export without a name or a directory, which has the settings that `holdfast export create` uses without options.
@@ -84,6 +87,7 @@ impl Default for Export {
             no_snapshots: false,
             homes: false,
             recycle_bin: None,
+            home_quota: None,
         }
     }
 }

@@ -301,6 +301,9 @@ actions! {
     DeleteQuotaFiles = delete_quota_files(),
         "Delete files that count towards the quota, including those in recycle bins.",
         Means::Manual;
+    EmptyRecycleBins = empty_recycle_bins(),
+        "Empty the recycle bins that count towards the quota. Deleting a file over SMB only moves it there.",
+        Means::Manual, guide: "smb.md#recycle-bins";
     ShowSchedule = show_schedule(schedule: Schedule),
         "Look at the last error of the snapshot schedule {schedule}, and remove its cause.",
         Means::Command("holdfast snapshot schedule show {schedule}");
@@ -727,6 +730,10 @@ actions! {
         Means::Command("holdfast export update {export} --smb --address {address}");
     MoveSharesToAddress = move_shares_to_address(), "Or move the shares to a floating address.",
         Means::Command("holdfast address update ADDRESS --take-shares");
+    AddAddressForShares = add_address_for_shares(),
+        "Create a floating address, and move the shares to it. Their clients must then connect to that address.",
+        Means::Command("holdfast address create ADDRESS --take-shares"), guide: "addresses.md";
+    EnableLinks = enable_links(), "Turn links on.", Means::Command("holdfast link serve"), guide: "sharing.md";
     ShowExport = show_export(export: Export),
         "Look at the state of the share {export}, and at the log of the node that serves it.",
         Means::Command("holdfast export show {export}"), guide: "smb.md";

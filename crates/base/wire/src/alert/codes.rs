@@ -237,6 +237,9 @@ alert_codes! {
     QuotaNearlyFull = "quota_nearly_full", Warning, Detail,
         "Writes fail when the quota is full.",
         |_| [delete_quota_files()];
+    SharesOnOneNode = "shares_on_one_node", Warning, Value,
+        "If that node fails, the shares are down, although the other nodes have their files.",
+        |_| [add_address_for_shares()];
     ExportMissing = "export_missing", Warning, Export,
         "Clients cannot use the export.",
         |export| [restore_missing_files(), delete_export(export)];
@@ -296,7 +299,7 @@ alert_codes! {
         "Other nodes and clients cannot connect to the node once it has expired.",
         |node| [connect_nodes(), read_node_log(node)];
     ListenerCertificateExpiring = "listener_certificate_expiring", Warning, Value,
-        "Browsers refuse the node's console or share links once it has expired.",
+        "Browsers refuse the node's console or links once it has expired.",
         |_| [];
     SiteCredentialsExpiring = "site_credentials_expiring", Warning, Site,
         "Backups fail, and tiered files cannot be read, once they have expired.",

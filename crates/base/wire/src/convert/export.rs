@@ -10,7 +10,7 @@ use crate::{InvalidMessage, v1};
 // The record of an export does not store its status, its etag or `allow`.
 message!(
     Export: name, id, root, path, clients, read_only, root_squash, nfs, insecure, smb_address, smb_encrypt,
-    smb_no_caching, audit_reads, blocked, block_suspects, no_snapshots, homes, recycle_bin;
+    smb_no_caching, audit_reads, blocked, block_suspects, no_snapshots, homes, recycle_bin, home_quota;
     blank: current_path, etag, smb_host, smb_node, smb_problem, smb_warning, allow, has_access_list,
     limited_by_acl, effective_access, smb_remedies
 );
@@ -53,6 +53,7 @@ impl From<v1::Export> for v1::CreateExportRequest {
             no_snapshots: export.no_snapshots,
             homes: export.homes,
             recycle_bin: export.recycle_bin,
+            home_quota: export.home_quota,
             validate_only: false,
         }
     }
@@ -79,6 +80,7 @@ impl From<v1::CreateExportRequest> for v1::Export {
             no_snapshots: request.no_snapshots,
             homes: request.homes,
             recycle_bin: request.recycle_bin,
+            home_quota: request.home_quota,
             ..Self::default()
         }
     }
@@ -109,6 +111,7 @@ mod tests {
             no_snapshots: true,
             homes: true,
             recycle_bin: Some(std::time::Duration::from_hours(24)),
+            home_quota: Some(1),
         };
         let request = v1::CreateExportRequest::from(v1::Export::from(export.clone()));
         assert_eq!(Export::try_from(&v1::Export::from(request)).unwrap(), Export { id: 0, ..export });

@@ -12,7 +12,7 @@ mod placement;
 pub(crate) mod policies;
 pub(crate) mod quotas;
 pub(crate) mod repositories;
-mod restores;
+pub(crate) mod restores;
 mod shares;
 mod tiering;
 

@@ -1,4 +1,4 @@
-//! The ACLs of files and directories.
+//! The ACLs and owners of files and directories, and the deletion of trees.
 
 use std::collections::BTreeSet;
 
@@ -19,6 +19,14 @@ impl Client {
         check_access(CheckAccessRequest) -> AccessReport = permissions.check_access, "check the access";
         /// Reports what a recursive change of an ACL would do.
         preview_acl(PreviewAclRequest) -> PreviewAclResponse = permissions.preview_acl, "preview the change";
+        /// Reports whose access a move would change.
+        preview_move(PreviewMoveRequest) -> PreviewMoveResponse = permissions.preview_move, "preview the move";
+        /// Starts a job that removes a directory with everything below it.
+        delete_tree(DeleteTreeRequest) -> DeleteTreeResponse = trees.delete, "delete the folder";
+        /// Lists homes and recycle bins.
+        personal_directories(ListPersonalRequest) -> ListPersonalResponse = trees.list_personal, "list the homes and recycle bins";
+        /// Gives a home or a recycle bin to another user.
+        hand_over(HandOverRequest) -> HandOverResponse = trees.hand_over, "hand the folder over";
     }
 
     /// Returns the files at or below `path` that SMB users have open, but could not open again. An open file keeps its access when

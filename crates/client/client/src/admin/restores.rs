@@ -6,6 +6,29 @@ use wire::v1;
 use crate::file::restore_paths::check_destination;
 use crate::{Client, FilePath, Result};
 
+/// What a restore does with the files that are at its destination. Those that its source lacks always stay.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ExistingFiles {
+    /// The destination must not exist.
+    #[default]
+    Refuse,
+    /// They stay, and only what is missing is added. This also continues a restore that has stopped.
+    Skip,
+    /// Those that differ are replaced, after a snapshot.
+    Replace,
+}
+
+impl ExistingFiles {
+    /// Combines the two fields of a request, or the two options of a command. Skipping takes precedence, since it loses nothing.
+    pub const fn of(overwrite: bool, skip_existing: bool) -> Self {
+        match (overwrite, skip_existing) {
+            (_, true) => Self::Skip,
+            (true, false) => Self::Replace,
+            (false, false) => Self::Refuse,
+        }
+    }
+}
+
 impl Client {
     /// Makes a standby discard the changes of its test, and follow again. Returns its job.
     ///
@@ -48,14 +71,19 @@ impl Client {
         snapshot: SnapshotId,
         source: &FilePath,
         destination: &FilePath,
+        existing: ExistingFiles,
     ) -> Result<v1::Job> {
         // The job checks again, but a mistyped path should not leave a failed job behind.
         self.find_in_snapshot(source, snapshot).await?;
-        check_destination(self, destination).await?;
+        if existing == ExistingFiles::Refuse {
+            check_destination(self, destination).await?;
+        }
         let request = v1::StartFromSnapshotRequest {
             snapshot: snapshot.0,
             path: source.as_bytes().to_vec().into(),
             destination: destination.as_bytes().to_vec().into(),
+            overwrite: existing == ExistingFiles::Replace,
+            skip_existing: existing == ExistingFiles::Skip,
         };
         call!(self, "start the restore", restores.start_from_snapshot(request)).await
     }

@@ -1,13 +1,13 @@
-//! Share links and sponsor slots.
+//! Links and sponsor slots.
 
 use wire::v1;
 
 use crate::{Client, Result};
 
 impl Client {
-    /// Lists the share links that the caller may manage, newest first.
+    /// Lists the links that the caller may manage, newest first.
     pub async fn shares(&self) -> Result<Vec<v1::Share>> {
-        Ok(all_pages!(self, "list the share links", shares.list(ListSharesRequest).shares).shares)
+        Ok(all_pages!(self, "list the links", shares.list(ListSharesRequest).shares).shares)
     }
 
     /// Lists the sponsor slots, the most viewed first.
@@ -20,10 +20,14 @@ impl Client {
     rpcs! {
         /// Publishes a file or directory, and returns the secret link.
         create_share(CreateShareRequest) -> CreateShareResponse = shares.create, "share the path";
-        /// Returns a share link with its figures by content and region.
-        share(ShareRequest) -> Share = shares.get, "show the share link";
-        /// Revokes a share link.
-        revoke_share(ShareRequest) -> Share = shares.revoke, "revoke the share link";
+        /// Returns a link with its figures by content and region.
+        share(ShareRequest) -> Share = shares.get, "show the link";
+        /// Revokes a link.
+        revoke_share(ShareRequest) -> Share = shares.revoke, "revoke the link";
+        /// Returns whether and where links are served.
+        link_listener() -> v1::LinkListener = shares.get_listener(GetLinkListenerRequest), "look up the listener for links";
+        /// Turns the listener for links on or off.
+        set_link_listener(SetLinkListenerRequest) -> LinkListener = shares.set_listener, "switch the listener for links";
         /// Offers the sponsor slot of a link, or changes the offer.
         offer_slot(OfferSlotRequest) -> Slot = shares.offer_slot, "offer the slot";
         /// Withdraws the offer of a sponsor slot.

@@ -3,6 +3,7 @@
 //! Reads take an optional snapshot; without one, they read the live file system.
 
 pub(crate) mod export;
+pub(crate) mod inheritance;
 pub(crate) mod inode;
 pub(crate) mod locks;
 pub(crate) mod metadata;

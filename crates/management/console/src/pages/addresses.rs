@@ -14,11 +14,9 @@ use crate::{Page, PageError, PageResult, Result};
 const ADD_ADDRESS: Frame<'static> = Frame::new("Add an address", "/addresses", "Addresses/Create", "Add address");
 const ADDRESS_HINT: &str =
     "An unused one in the nodes' subnet, outside the range of any DHCP server, such as `192.0.2.50`.";
-/// With fewer nodes, the cluster has no quorum after the loss of one, so no address could fail over.
-const NODES_MIN: usize = 3;
 
 pub async fn list(page: Page) -> PageResult {
-    render(&page, &Fields::default()).await
+    render(&page, &Fields::default().checked("take_shares", true)).await
 }
 
 pub async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {
@@ -70,16 +68,11 @@ pub async fn delete(page: Page, Path(ip): Path<String>) -> PageResult {
 async fn render(page: &Page, fields: &Fields) -> PageResult {
     let client = page.client().await?;
     let addresses = client.floating_addresses().await?;
-    let is_offered = client.status().await?.nodes.len() >= NODES_MIN;
     let exports = client.exports().await?;
     let own_share = exports.iter().find(|export| export.smb_address.parse() == Ok(Export::OWN_ADDRESS));
     let rows = html! { @for address in &addresses { (row(page, address, own_share.is_some())) } };
-    let hint = match is_offered {
-        true => "NFS and SMB clients that use one keep working when its node fails.",
-        false => {
-            "Clients use the server's own address. With a third node, you can add one that outlives the failure of a node."
-        }
-    };
+    let hint = "Clients that use one keep their address when servers are added or replaced. From the third server on, they also \
+                keep working when one fails.";
     let headings = ["Address", "Node", "Shares", "Other nodes", "#Connections", ""];
     let list = html! {
         (ui::table_or(&headings, rows, ui::empty("No floating addresses", hint)))
@@ -93,7 +86,7 @@ async fn render(page: &Page, fields: &Fields) -> PageResult {
             (fields.checkbox("take_shares", "Move the SMB shares to it. Their clients must connect to the new address."))
         }
     };
-    let form = if is_offered { fields.card(page, &ADD_ADDRESS, controls) } else { fields.error(page) };
+    let form = fields.card(page, &ADD_ADDRESS, controls);
     Ok(fields.respond(page.render("Addresses", html! { (ui::live("addresses", list)) (form) })))
 }
 

@@ -8,6 +8,7 @@ use wire::v1;
 
 use super::browser::location::unescape;
 use crate::form::Fields;
+use crate::presets::Presets;
 use crate::ui::{self, Tone};
 use crate::{Page, PageResult, Result, problem};
 
@@ -77,7 +78,7 @@ fn filters(page: &Page, fields: &Fields) -> Markup {
                     (fields.input("user", "User", "An account, a client or a UID."))
                     (fields.input("address", "Address", "An IP address or a network."))
                     (fields.select("action", "Action", "", &actions))
-                    (fields.input("since", "Last", "Such as `2h` or `7d`."))
+                    (fields.preset("since", "Within", "", &Presets::periods("Any time")))
                 }
                 button.primary { "Search" }
             }

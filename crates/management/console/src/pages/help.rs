@@ -24,11 +24,13 @@ const GUIDES: &[(&str, &str)] = guides![
     "retention",
     "runbooks",
     "semantics",
+    "sharing",
     "sites",
     "sizing",
     "smb",
     "standby",
-    "upgrades"
+    "upgrades",
+    "week"
 ];
 
 pub async fn show(page: Page, Path(name): Path<String>) -> PageResult {

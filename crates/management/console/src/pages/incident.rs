@@ -99,7 +99,7 @@ fn summary(page: &Page, incident: &v1::Incident, snapshot: Option<SnapshotId>) -
     let activity = file_audit::url("path", &escape(&incident.path));
     let facts = [
         ("Detected", ui::ago_or(page.now(), incident.detected, "unknown")),
-        ("Directory", html! { (ui::name(&incident.path)) " " a href=(activity) { "(file activity)" } }),
+        ("Folder", html! { (ui::name(&incident.path)) " " a href=(activity) { "(file activity)" } }),
         ("Snapshot", snapshot),
     ];
     let text = html! {
@@ -178,7 +178,7 @@ fn undo_form(page: &Page, incident: &v1::Incident, snapshot: &Snapshot, suspect:
     let controls = html! {
         h3 { (file_audit::actor(suspect.actor.as_ref())) }
         (fields.hidden(filter))
-        (fields.required("path", "Directory", hint))
+        (fields.required("path", "Folder", hint))
         p { button.primary { "Preview undo" } }
     };
     page.form(&format!("/snapshots/{}/rollbacks", snapshot.id.0), controls)
@@ -186,7 +186,7 @@ fn undo_form(page: &Page, incident: &v1::Incident, snapshot: &Snapshot, suspect:
 
 fn end(page: &Page) -> Markup {
     let question = "Dismiss the alert? The files count as sound from now on.";
-    let hint = "The alert stays while any other file looks encrypted. One file or directory on each line.";
+    let hint = "The alert stays while any other file looks encrypted. One file or folder on each line.";
     let paths = html! { textarea.mono name="accept" rows="2" spellcheck="false" {} };
     html! {
         p {

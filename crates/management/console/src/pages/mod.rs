@@ -25,6 +25,7 @@ mod open_files;
 mod overview;
 mod policies;
 mod quotas;
+mod recycle_bins;
 pub mod remedy;
 mod schedules;
 mod shares;
@@ -32,11 +33,12 @@ mod sites;
 mod space;
 mod standby;
 mod usage;
-mod users;
+pub mod users;
 
 use axum::Router;
 use axum::routing::{get, post};
 
+pub use self::browser::UPLOAD_PATH;
 use crate::App;
 
 /// Returns the routes of all pages. Each subdirectory lists its own in its `mod.rs`.
@@ -73,6 +75,7 @@ pub fn routes() -> Router<App> {
         .route(incident::DISMISS_PATH, post(incident::dismiss))
         .route("/help/{name}", get(help::show))
         .route(remedy::ROUTE, get(remedy::show).post(remedy::submit))
+        .route(recycle_bins::PATH, get(recycle_bins::list))
         .route("/quotas", get(quotas::list).post(quotas::set))
         .route("/quotas/{kind}/{id}/delete", post(quotas::delete))
         .route("/schedules", get(schedules::list).post(schedules::create))

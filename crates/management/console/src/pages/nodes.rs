@@ -1,6 +1,6 @@
 //! Nodes, their disks, pools and the progress of recovery.
 
-use maud::{Markup, html};
+use maud::{Markup, Render as _, html};
 use types::problem::Remedy;
 use web::format;
 use wire::v1;
@@ -11,12 +11,11 @@ use crate::{Page, PageResult};
 pub async fn nodes(page: Page) -> PageResult {
     let cluster = page.api().cluster().status(v1::ClusterStatusRequest {}).await?.into_inner();
     let pools = page.api().pools().list(v1::ListPoolsRequest {}).await?.into_inner().pools;
-    let nodes = html! { @for node in &cluster.nodes { (node_row(&page, node, cluster.leader)) } };
     let body = html! {
         (super::alerts::banners(&page, &cluster.alerts, &cluster))
         (recovery(&cluster, &pools))
         (survival(&cluster, page.now()))
-        (ui::card("Members", ui::table(&["Node", "Status", "Release", "Role", "Rank", "Location", "#Missing replicas", "#Stored", "Space", ""], nodes)))
+        (ui::card("Members", members(&page, &cluster)))
         (disks(&cluster.nodes))
         @if !pools.is_empty() { (ui::card("Pools", pool_table(&pools))) }
         div.actions { (super::remedy::button(&page, &Remedy::rotate_authority())) }
@@ -55,7 +54,6 @@ pub fn recovery(cluster: &v1::ClusterStatus, pools: &[v1::PoolStatus]) -> Markup
         ("Replicas in place", progress),
         ("Under-replicated", html! { (format::bytes(recovery.under_replicated_bytes)) }),
         ("To move", html! { (format::bytes(recovery.misplaced_bytes)) }),
-        ("Placement groups", html! { (format::count(recovery.moving_groups.into())) " moving" }),
         ("Rate", html! { (pace) }),
     ];
     ui::card("Recovery", ui::facts(&facts))
@@ -73,13 +71,15 @@ pub fn fill(capacity: u64, free: u64) -> Markup {
 
 /// The cell for some space. The capacity is 0 if it is unknown.
 fn space(capacity: u64, free: u64) -> Markup {
+    html! { td.space { (room(capacity, free)) } }
+}
+
+fn room(capacity: u64, free: u64) -> Markup {
     html! {
-        td.space {
-            @if capacity == 0 {
-                span.muted { "unknown" }
-            } @else {
-                (format::bytes(free)) span.muted { " free of " (format::bytes(capacity)) } (fill(capacity, free))
-            }
+        @if capacity == 0 {
+            span.muted { "unknown" }
+        } @else {
+            (format::bytes(free)) span.muted { " free of " (format::bytes(capacity)) } (fill(capacity, free))
         }
     }
 }
@@ -88,33 +88,44 @@ pub(super) fn name(status: &v1::NodeStatus) -> &str {
     status.node.as_ref().map_or("", |node| &node.name)
 }
 
-fn node_row(page: &Page, status: &v1::NodeStatus, leader: Option<u64>) -> Markup {
-    let node = status.node.clone().unwrap_or_default();
-    let labels = status.labels.clone().unwrap_or_default();
-    let role = match status.role() {
-        _ if leader == Some(node.id) => "leader",
+/// Roles, ranks and locations are shown only once they tell nodes apart.
+fn members(page: &Page, cluster: &v1::ClusterStatus) -> Markup {
+    let labels = |status: &v1::NodeStatus| status.labels.clone().unwrap_or_default();
+    let has_learners = cluster.nodes.iter().any(|status| status.role() == v1::NodeRole::Learner);
+    let has_ranks = cluster
+        .nodes
+        .iter()
+        .any(|status| labels(status).rank() != v1::NodeLabels::from(types::Labels::default()).rank());
+    let has_locations = cluster
+        .nodes
+        .iter()
+        .map(labels)
+        .any(|labels| !labels.location().is_empty() || !labels.organization().is_empty());
+    let role = |status: &v1::NodeStatus| match status.role() {
+        _ if cluster.leader == status.node.as_ref().map(|node| node.id) => "leader",
         v1::NodeRole::Voter => "voter",
         v1::NodeRole::Learner | v1::NodeRole::Unspecified => "learner",
     };
-    html! {
-        tr {
-            td { strong { (node.name) } div.muted { (node.address) } }
-            td { @for (tone, state) in node_states(status) { (ui::badge(tone, state)) " " } }
-            td { (status.version) }
-            td { (role) }
-            td { (labels.rank().as_str_name().trim_start_matches("RANK_")) }
-            td { (labels.location()) div.muted { (labels.organization()) } }
-            td.num {
-                (format::count(status.missing_replicas))
-                @if status.repair_bytes_per_second > 0 {
-                    div.muted { "copying " (format::bytes(status.repair_bytes_per_second)) "/s" }
-                }
-            }
-            td.num { @if status.reachable { (format::bytes(status.block_bytes)) } }
-            (space(status.capacity_bytes, status.free_bytes))
-            td { @if page.may("Nodes/SetMode") { a.button href={ "/nodes/" (node.id) } { "Manage" } } }
-        }
-    }
+    let node = |status: &v1::NodeStatus| status.node.clone().unwrap_or_default();
+    ui::Table::of(&cluster.nodes)
+        .column("Node", |status| html! { strong { (name(status)) } div.muted { (node(status).address) } })
+        .column("Status", |status| html! { @for (tone, state) in node_states(status) { (ui::badge(tone, state)) " " } })
+        .column("Release", |status| &status.version)
+        .only_if(has_learners, |table| table.column("Role", role))
+        .only_if(has_ranks, |table| table.column("Rank", |status| labels(status).rank().as_str_name().trim_start_matches("RANK_")))
+        .only_if(has_locations, |table| {
+            table.column("Location", |status| html! { (labels(status).location()) div.muted { (labels(status).organization()) } })
+        })
+        .number("Missing replicas", missing_replicas)
+        .number("Stored", |status| html! { @if status.reachable { (format::bytes(status.block_bytes)) } })
+        .styled("Space", "space", |status| room(status.capacity_bytes, status.free_bytes))
+        .column("", |status| html! { @if page.may("Nodes/SetMode") { a.button href={ "/nodes/" (node(status).id) } { "Manage" } } })
+        .render()
+}
+
+fn missing_replicas(status: &v1::NodeStatus) -> Markup {
+    let rate = status.repair_bytes_per_second;
+    html! { (format::count(status.missing_replicas)) @if rate > 0 { div.muted { "copying " (format::bytes(rate)) "/s" } } }
 }
 
 pub(super) fn node_states(status: &v1::NodeStatus) -> impl Iterator<Item = (Tone, &'static str)> {
@@ -134,7 +145,7 @@ pub(super) fn node_states(status: &v1::NodeStatus) -> impl Iterator<Item = (Tone
 
 pub(super) fn disks(nodes: &[v1::NodeStatus]) -> Markup {
     let rows = html! { @for node in nodes { @for volume in &node.volumes { (disk_row(node, volume)) } } };
-    let headings = ["Node", "Directory", "Status", "Class", "#Latency", "#Placement groups", "#Stored", "Space"];
+    let headings = ["Node", "Directory", "Status", "Class", "#Latency", "#Stored", "Space"];
     ui::card("Disks", ui::table(&headings, rows))
 }
 
@@ -161,7 +172,6 @@ fn disk_row(node: &v1::NodeStatus, volume: &v1::VolumeStatus) -> Markup {
             td { (ui::badge(tone, state)) @if let Some(failure) = failure { div.muted { (ui::message(&failure.reason)) } } }
             td { (volume.disk_class()) }
             td.num { @if let Some(latency) = latency { (format!("{:.1} ms", latency.as_secs_f64() * 1000.0)) } }
-            td.num { (format::count(volume.placement_groups.into())) }
             td.num { @if node.reachable { (format::bytes(volume.block_bytes)) } }
             (space(volume.capacity_bytes, volume.free_bytes))
         }

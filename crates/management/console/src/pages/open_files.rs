@@ -29,10 +29,10 @@ pub async fn list(page: Page) -> PageResult {
     let unreachable = format!("The SMB clients of these nodes are missing: {}.", found.unreachable_nodes.join(", "));
     let empty = ui::empty("No open files", "Clients of NFS version 3 do not open files, so they never appear here.");
     let body = html! {
-        (page.search("path", "File or directory"))
+        (page.search("path", "File or folder"))
         @if !found.unreachable_nodes.is_empty() { (ui::alert(Tone::Warn, unreachable)) }
         (table.or(empty))
-        @if found.truncated || found.files.len() > ROWS_MAX { p.muted { "There are more. Search for a directory." } }
+        @if found.truncated || found.files.len() > ROWS_MAX { p.muted { "There are more. Search for a folder." } }
     };
     Ok(page.render("Open files", body))
 }

@@ -62,7 +62,7 @@ async fn owner(page: &Page, kind: &str, name: &str) -> Result<Account> {
     let account = match kind {
         USER => found.uid.map(Account::User),
         GROUP => found.gid.map(Account::Group),
-        _ => return Err(PageError::invalid("A quota applies to a directory, a user or a group.")),
+        _ => return Err(PageError::invalid("A quota applies to a folder, a user or a group.")),
     };
     account.ok_or_else(|| names::unknown(kind, name))
 }
@@ -85,7 +85,7 @@ pub fn limit_fields(limits: Limits) -> Fields {
 pub fn limit_controls(fields: &Fields) -> Markup {
     html! {
         (fields.input("bytes", "Size limit", "Such as `200GB` or `1.5TiB`. If empty, there is none."))
-        (fields.input("inodes", "File limit", "Directories and links count too."))
+        (fields.input("inodes", "File limit", "Folders and links count too."))
     }
 }
 
@@ -114,10 +114,9 @@ async fn render(page: &Page, fields: &Fields) -> PageResult {
     let quotas = page.client().await?.quotas().await?;
     let names = Box::pin(owner_names(page, &quotas)).await?;
     let rows = html! { @for quota in &quotas { (row(page, quota, &names)) } };
-    let empty =
-        ui::empty("No quotas", "A quota limits the size and number of the files of a directory, user or group.");
+    let empty = ui::empty("No quotas", "A quota limits the size and number of the files of a folder, user or group.");
     let list = ui::table_or(&["Applies to", "Size", "Files", "State", ""], rows, empty);
-    let kinds = [(DIRECTORY, "Directory"), (USER, "User"), (GROUP, "Group")];
+    let kinds = [(DIRECTORY, "Folder"), (USER, "User"), (GROUP, "Group")];
     let controls = html! {
         div.fields {
             (fields.select("kind", "Applies to", "It replaces an earlier quota.", &kinds))
@@ -139,7 +138,7 @@ fn row(page: &Page, NamedQuota { quota, path }: &NamedQuota, names: &Names) -> M
     let subject = match quota.account {
         Account::User(uid) => html! { "user " (names.user(uid)) },
         Account::Group(gid) => html! { "group " (names.group(gid)) },
-        Account::Directory(_) if path.is_empty() => html! { span.muted { "a directory that has been removed" } },
+        Account::Directory(_) if path.is_empty() => html! { span.muted { "a folder that has been removed" } },
         Account::Directory(_) => ui::name(path),
     };
     html! {

@@ -93,6 +93,7 @@ const WAYS: &[(&[Action], Way)] = &[
     (&[A::RaiseGroupInodes],
         open("Raise the quota", "Quotas/Set", "/quotas?kind=group&target={group}&inodes={inodes}#set")),
     (&[A::DeleteQuotaFiles], open("Show what uses space", "Namespace/DiskUsage", "/space")),
+    (&[A::EmptyRecycleBins], open("Show the recycle bins", "Trees/ListPersonal", "/recycle-bins")),
     (&[A::RaiseQuotaOf, A::RaiseInodeQuotaOf],
         open("Raise the quota", "Quotas/Set", "/quotas?kind=directory&target={path}#set")),
     (&[A::RaiseQuota, A::RaiseInodeQuota], open("Change a quota", "Quotas/Set", "/quotas")),
@@ -102,6 +103,7 @@ const WAYS: &[(&[Action], Way)] = &[
     (&[A::RollBackPath], open("Choose a snapshot", "Restores/StartRollback", "/snapshots")),
     (&[A::ListOpenFiles], open("Show the open files", "FileAudit/ListOpenFiles", "/open-files")),
     (&[A::CloseOpenFile], open("Show the open files", "FileAudit/CloseOpenFile", "/open-files")),
+    (&[A::MoveAside], open("Rename the folder", "Permissions/PreviewMove", "/files/move?path={path}")),
     (&[A::MoveDirectoryAway], open("Show the files", "Files/List", "/files")),
     (&[A::RemoveDirectory], open("Show the files", "Files/Remove", "/files")),
     (&[A::ChangePermissions, A::CheckAccess], open("Show the files", "Permissions/GetAcl", "/files")),
@@ -142,7 +144,7 @@ const WAYS: &[(&[Action], Way)] = &[
 
     (&[A::RestoreMissingFiles], open("Show the backups", "Catalog/ListRetained", "/backups")),
     (&[A::RestoreDirectory],
-        open("Restore the directory", "Restores/StartFromSnapshot", "/restores/new?snapshot={snapshot.id}&path={path}")),
+        open("Restore the folder", "Restores/StartFromSnapshot", "/restores/new?snapshot={snapshot.id}&path={path}")),
     (&[A::RestorePath, A::RestoreBeside, A::FetchFromBackup], open("Choose what to restore", "Restores/Start", "/backups")),
     (&[A::StartStandbyTest, A::CheckPromotion], open("Check and test a promotion", "Restores/Promote", "/standby")),
     (&[A::EndStandbyTest], call("End the test", "Restores/EndTest")),
@@ -169,6 +171,8 @@ const WAYS: &[(&[Action], Way)] = &[
     (&[A::ServeOverSmb, A::MoveShareToNode, A::UnblockHost, A::AdmitHost],
         open("Edit the share", "Exports/Update", "/exports/{export}")),
     (&[A::ShowAddress, A::ListAddresses], open("Show the addresses", "Addresses/List", "/addresses")),
+    (&[A::AddAddressForShares], open("Give the shares an address", "Addresses/Create", "/addresses")),
+    (&[A::EnableLinks], open("Turn links on", "Shares/SetListener", "/shares")),
     (&[A::CreateAddress, A::MoveSharesToAddress], open("Show the addresses", "Addresses/Update", "/addresses")),
 
     (&[A::ShowJob, A::WaitForJob], open("Show the job", "Jobs/Get", "/jobs/{job}")),

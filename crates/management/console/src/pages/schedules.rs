@@ -8,13 +8,14 @@ use types::SnapshotSchedule;
 use wire::v1;
 
 use crate::form::{Fields, Frame};
+use crate::presets::Presets;
 use crate::{Page, PageError, PageResult, Result, ui};
 
 /// The key in [`SchedulePatch::SETTINGS`], the label and the hint of each optional control.
 const SETTINGS: [(&str, &str, &str); 3] = [
-    ("path", "Directory", "Such as `/finance`. If empty, the snapshots cover all files."),
+    ("path", "Folder", "Such as `/finance`. If empty, the snapshots cover all files."),
     ("timezone", "Time zone", "Such as `Europe/Berlin`. If empty, UTC."),
-    ("lock_for", "Lock each for", "Such as `7d`. Nobody can delete a locked snapshot."),
+    ("lock_for", "Lock each for", "Nobody can delete a locked snapshot."),
 ];
 /// The key and the label of each retention rule.
 const RULES: [(&str, &str); 6] = [
@@ -86,7 +87,7 @@ fn parse(name: &str, fields: &Fields) -> Result<SnapshotSchedule> {
         fields.parse(setting.key, &label(setting.key), |text| (setting.set)(&mut schedule, text))?;
     }
     if schedule.schedule.expression.is_none() {
-        return Err(PageError::invalid("Enter when the schedule runs, such as `@hourly`.").at("schedule"));
+        return Err(PageError::invalid("Choose when the schedule runs.").at("schedule"));
     }
     Ok(schedule)
 }
@@ -105,7 +106,7 @@ async fn render(page: &Page, fields: &Fields) -> PageResult {
     let rows = html! { @for schedule in &schedules { (row(page, schedule, &status(&schedule.name))) } };
     let empty = ui::empty(
         "No snapshot schedules",
-        "A schedule takes snapshots of all files or of one directory, and deletes the old ones.",
+        "A schedule takes snapshots of all files or of one folder, and deletes the old ones.",
     );
     let list =
         ui::table_or(&["Name", "Covers", "Runs", "Keeps", "Status", "Last snapshot", "Next run", ""], rows, empty);
@@ -128,8 +129,10 @@ fn render_editor(page: &Page, name: &str, fields: &Fields) -> Response {
 fn controls(fields: &Fields) -> Markup {
     html! {
         div.fields {
-            (fields.required("schedule", "Schedule", "Such as `@daily`, `@every 15m` or `30 2 * * *`."))
-            @for (key, label, hint) in SETTINGS { (fields.input(key, label, hint)) }
+            (fields.preset("schedule", "Schedule", "", &Presets::schedules("Choose when")))
+            @for (key, label, hint) in SETTINGS {
+                @if key == "lock_for" { (fields.preset(key, label, hint, &Presets::periods("Not locked"))) } @else { (fields.input(key, label, hint)) }
+            }
         }
         h3 { "Snapshots to keep" }
         p.muted { "A snapshot is kept if any rule selects it. Without a rule, all are kept." }

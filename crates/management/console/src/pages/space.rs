@@ -20,21 +20,36 @@ use crate::{Page, PageError, PageResult, Result};
 
 const ROWS_MAX: usize = 50;
 /// How long a page waits for a walk or for a site. It is well below the deadline of the page.
-const MEASURE_TIMEOUT: Duration = Duration::from_secs(10);
+pub const MEASURE_TIMEOUT: Duration = Duration::from_secs(10);
 const WALK_METHOD: &str = "Namespace/DiskUsage";
 
 /// The result of a walk so far.
 #[derive(Default)]
-struct Usage {
+pub struct Usage {
     /// Largest first.
     largest: Vec<v1::EntryUsage>,
     entries: u64,
-    bytes: u64,
+    pub bytes: u64,
+    pub inodes: u64,
+    /// `false` if the walk has taken too long.
+    pub is_complete: bool,
     /// The name of the last entry that has been summed.
     last: Option<Name>,
 }
 
 impl Usage {
+    /// Sums as much of a directory as the time of a page allows.
+    pub async fn of(page: &Page, client: &Client, directory: Lin) -> Result<Self> {
+        let mut usage = Self::default();
+        let walk = page.clock().timeout(MEASURE_TIMEOUT, Box::pin(usage.measure(client, directory))).await;
+        Ok(Self { is_complete: walk.ok().transpose()?.is_some(), ..usage })
+    }
+
+    /// Lists the largest entries of the directory at `location`.
+    pub fn table(&self, location: &Location) -> Markup {
+        usage_table(location, self)
+    }
+
     /// Sums the entries of a directory. Dropping the future stops the walk, and keeps what has been summed.
     async fn measure(&mut self, client: &Client, directory: Lin) -> Result<(), ClientError> {
         let mut pages = client.disk_usage(directory, None).await?.boxed();
@@ -50,6 +65,7 @@ impl Usage {
         }
         self.entries += entries.len() as u64;
         self.bytes = entries.iter().fold(self.bytes, |sum, entry| sum.saturating_add(entry.bytes));
+        self.inodes += entries.iter().map(|entry| entry.inodes).sum::<u64>();
         self.largest.extend(entries);
         self.largest.sort_by_key(|entry| Reverse(entry.bytes));
         self.largest.truncate(ROWS_MAX);
@@ -64,9 +80,8 @@ pub async fn directories(page: Page) -> PageResult {
     let path = location.file_path()?;
     let client = page.client().await?;
     let directory = super::exports::directory(&client, &path).await?;
-    let mut usage = Usage::default();
-    let walk = page.clock().timeout(MEASURE_TIMEOUT, Box::pin(usage.measure(&client, directory))).await;
-    let is_complete = walk.ok().transpose()?.is_some();
+    let usage = Usage::of(&page, &client, directory).await?;
+    let is_complete = usage.is_complete;
     let mut unmeasured = Vec::new();
     if !is_complete {
         unmeasured = client.read_entries(directory, usage.last.as_ref(), ROWS_MAX as u32, None).await?.0;
@@ -75,21 +90,21 @@ pub async fn directories(page: Page) -> PageResult {
         div.toolbar { (location.breadcrumbs("/space")) }
         @if !is_complete { (incomplete(&location, &unmeasured)) }
         @if usage.entries > 0 {
-            (usage_table(&location, &usage))
+            (usage.table(&location))
         } @else if is_complete {
-            (ui::empty("This directory is empty", ""))
+            (ui::empty("This folder is empty", ""))
         }
     };
-    Ok(page.render("Space by directory", body))
+    Ok(page.render("Space by folder", body))
 }
 
 /// Says that the walk was stopped, and links to the next directories, which may be small enough on their own.
 fn incomplete(location: &Location, unmeasured: &[client::Entry]) -> Markup {
     let text = html! {
         div {
-            "This directory is too large to sum in " (MEASURE_TIMEOUT.as_secs()) " seconds, so the list is incomplete. "
-            "A directory quota keeps a running total."
-            (ui::shell_command("This sums a directory without a time limit:", "holdfast fs du PATH"))
+            "This folder is too large to sum in " (MEASURE_TIMEOUT.as_secs()) " seconds, so the list is incomplete. "
+            "A folder quota keeps a running total."
+            (ui::shell_command("This sums a folder without a time limit:", "holdfast fs du PATH"))
             @for entry in unmeasured.iter().filter(|entry| entry.kind == FileKind::Directory) {
                 div { "Not summed: " (directory_link(location, &entry.name)) }
             }
@@ -109,9 +124,9 @@ fn usage_table(location: &Location, usage: &Usage) -> Markup {
     };
     let table = ui::Table::of(&usage.largest)
         .column("Name", |entry| link(entry).unwrap_or_else(|| ui::name(&entry.name)))
-        .number("Inodes", |entry| format::count(entry.inodes))
+        .number("Files", |entry| format::count(entry.inodes))
         .number("Size", |entry| format::bytes(entry.bytes))
-        .styled("Share", "space", |entry| ui::progress(entry.bytes, usage.bytes));
+        .styled("Part", "space", |entry| ui::progress(entry.bytes, usage.bytes));
     html! {
         (table)
         p.muted {

@@ -3,18 +3,19 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
+use cluster::ClusterError;
 use namespace::View;
-use types::problem::{Remedy, Text};
+use types::problem::{Remedy, Span, Text};
 use types::{
-    Action, Attributes, Condition, ErrorKind, Export, Lin, Name, OperationError, RecordUpdate, RelativePath, Revision,
-    Stored, Subject, Timestamp,
+    Action, Attributes, Condition, Credentials, ErrorKind, Export, Lin, Name, OperationError, RecordUpdate,
+    RelativePath, Revision, Stored, Subject, Timestamp, text,
 };
 use web::name::display;
 use wire::{ErrorCode, Page, v1};
 
 use super::{Actor, Links, Present, Result, failure, figures, invalid, slots};
 use crate::figures::Figures;
-use crate::link::{Confinement, Link, authority};
+use crate::link::{Confinement, Link, authority, readers_of, unless_rejected};
 use crate::reader::Reader;
 use crate::slot::SECONDS_PER_DAY;
 use crate::token::Token;
@@ -43,24 +44,32 @@ impl Links {
         let principal = actor.principal.clone();
         let prepare = move |present: Present<'_>| {
             let Present { view, accounts, now } = present;
-            let confinement = admission.map(|(export, subject)| Confinement {
+            let mut confinement = admission.map(|(export, subject)| Confinement {
                 export: export.name,
                 export_id: export.id,
                 credentials: subject.credentials,
+                readers: None,
             });
-            let subject = authority(view, accounts, actor.account.as_ref(), confinement.as_ref(), now)?;
-            let subject = subject.ok_or_else(|| {
+            let reader = |confinement: Option<&Confinement>| -> Result<_> {
+                Ok(Reader::new(view, authority(view, accounts, actor.account.as_ref(), confinement, now)?, confinement))
+            };
+            let own = reader(confinement.as_ref())?.ok_or_else(|| {
                 let message = Text::from("a blocked or deleted user cannot create links").remedy(Remedy::list_users());
                 failure(ErrorKind::Denied, ErrorCode::Denied, message)
             })?;
-            let root = resolve(view, subject, &names)?;
+            let root = resolve(&own, &names)?;
+            let owner = confinement.as_ref().map_or(root.uid, |confinement| confinement.credentials.uid);
+            if request.with_export_rights && confinement.is_none() {
+                let common = confinement.insert(common_rights(view, accounts, &names)?);
+                check_common(reader(Some(common))?, &root, &names)?;
+            }
             let link = Link {
                 hash: token.hash(),
                 root: root.lin,
                 path: RelativePath::from_iter(&names).absolute(),
                 creator: actor.principal.to_string(),
                 account: actor.account.clone(),
-                owner: confinement.as_ref().map_or(root.uid, |confinement| confinement.credentials.uid),
+                owner,
                 confinement,
                 created: now,
                 expires: lifetime.map(|lifetime| now.plus(lifetime)),
@@ -122,14 +131,16 @@ impl Links {
     }
 
     /// Returns the URL of this node's listener, or else of another's.
-    async fn public_url(&self) -> Result<String> {
+    ///
+    /// # Errors
+    /// `Conflict` if no running node has a listener.
+    pub async fn public_url(&self) -> Result<String> {
         if let Some(url) = &self.url {
             return Ok(url.clone());
         }
         let mut urls = self.survey.nodes().await?.into_iter().map(|node| node.share_url);
         urls.find(|url| !url.is_empty()).ok_or_else(|| {
-            let message = "no running node serves share links: add a `[share]` table with `listen = \"0.0.0.0:7403\"` to \
-                           the configuration of a node, and restart it";
+            let message = Text::from("no running node serves links").remedy(Remedy::enable_links());
             failure(ErrorKind::Conflict, ErrorCode::SharingDisabled, message)
         })
     }
@@ -151,9 +162,8 @@ fn lifetime(seconds: u64) -> Result<Duration> {
 }
 
 /// Finds what is to be shared.
-fn resolve(view: &View, subject: Subject, path: &[Name]) -> Result<Attributes> {
-    let reader = Reader { view, subject };
-    let error = match reader.resolve(reader.subject.root, path) {
+fn resolve(reader: &Reader<'_>, path: &[Name]) -> Result<Attributes> {
+    let error = match reader.resolve(reader.root, path) {
         Ok(file) => return Ok(file.attributes),
         Err(namespace::Failure::Store(error)) => return Err(error.into()),
         Err(namespace::Failure::Rejected(leased @ OperationError::Leased(_))) => return Err(leased.into()),
@@ -171,12 +181,35 @@ fn resolve(view: &View, subject: Subject, path: &[Name]) -> Result<Attributes> {
     Err(wire::Failure { message: message.into(), ..error.into() }.into())
 }
 
+/// Confines a link to the innermost export around a path.
+fn common_rights(view: &View, accounts: &types::Directory, path: &[Name]) -> Result<Confinement> {
+    let mut directories = vec![Lin::ROOT];
+    for name in path {
+        directories.push(view.lookup(directories.last().copied().unwrap_or(Lin::ROOT), name)?.lin);
+    }
+    let exports = view.records::<Export>()?;
+    let innermost = directories.iter().rev().find_map(|lin| exports.iter().find(|export| export.value.root == *lin));
+    let export = &innermost.ok_or_else(|| not_common(path, "is in no share"))?.value;
+    let readers = Some(readers_of(view, accounts, export)?);
+    Ok(Confinement { export: export.name.clone(), export_id: export.id, credentials: Credentials::NOBODY, readers })
+}
+
+fn check_common(reader: Option<Reader<'_>>, root: &Attributes, path: &[Name]) -> Result<()> {
+    let checked = reader.map(|reader| unless_rejected(reader.check_root(root))).transpose()?;
+    checked.flatten().ok_or_else(|| not_common(path, "is not open to everyone who uses its share"))
+}
+
+fn not_common(path: &[Name], reason: &str) -> ClusterError {
+    let path = Span::path(display(&RelativePath::from_iter(path).absolute()));
+    invalid(text!("{} {}, so only a link with an admin's rights can publish it", path, Span::value(reason)))
+}
+
 /// Enforces a creator's limit, and returns the deletes of its oldest ended links.
 fn make_room(view: &View, creator: &str, now: Timestamp) -> Result<RecordUpdate> {
     let links = view.records::<Link>()?.into_iter().filter(|link| link.value.creator == creator);
     let (mut ended, others): (Vec<_>, Vec<_>) = links.partition(|link| link.value.ended(now).is_some());
     if others.len() >= LINKS_MAX {
-        let message = format!("{creator} already has {LINKS_MAX} share links: revoke some");
+        let message = format!("{creator} already has {LINKS_MAX} links: revoke some");
         return Err(failure(ErrorKind::OverQuota, ErrorCode::TooManyShares, message));
     }
     ended.sort_by_key(|link| Reverse(link.value.ended(now)));
@@ -194,7 +227,7 @@ fn resource(id: &str, link: &Link) -> String {
 fn message(Present { view, accounts, now }: Present<'_>, actor: &Actor, id: &str, link: &Link) -> Result<v1::Share> {
     let (state, path) = match link.open(view, accounts, now)? {
         Ok(reader) => {
-            let base = if actor.is_client() { reader.subject.root } else { Lin::ROOT };
+            let base = if actor.is_client() { reader.root } else { Lin::ROOT };
             (v1::ShareState::Active, current_path(view, base, link.root)?)
         }
         Err(inactive) => (inactive, None),

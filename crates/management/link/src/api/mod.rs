@@ -66,9 +66,9 @@ impl Actor {
 
     /// Finds a link by its ID or URL. Errors do not repeat the text, which may hold a token.
     fn find(&self, view: &View, link: &str) -> Result<Stored<Link>> {
-        let id = token::parse_id(link).ok_or_else(|| invalid("expected the ID of a share link, or its URL"))?;
+        let id = token::parse_id(link).ok_or_else(|| invalid("expected the ID of a link, or its URL"))?;
         let found = view.record::<Link>(&id)?.filter(|link| self.may_manage(&link.value));
-        found.ok_or_else(|| failure(ErrorKind::NotFound, ErrorCode::NoShare, format!("share link {id} does not exist")))
+        found.ok_or_else(|| failure(ErrorKind::NotFound, ErrorCode::NoShare, format!("link {id} does not exist")))
     }
 }
 

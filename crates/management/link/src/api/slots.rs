@@ -136,12 +136,12 @@ pub fn message(id: &str, link: &Link, slot: &Slot, figures: &Figures, now: Times
 
 fn require_active(present: Present<'_>, id: &str, link: &Link) -> Result<()> {
     let Err(inactive) = link.open(present.view, present.accounts, present.now)? else { return Ok(()) };
-    let message = format!("share link {id} is not active: {}", inactive.name());
+    let message = format!("link {id} is not active: {}", inactive.name());
     Err(failure(ErrorKind::Conflict, ErrorCode::ShareInactive, message))
 }
 
 fn not_offered(id: &str) -> ClusterError {
-    let message = text!("share link {} offers no sponsor slot", Span::value(id)).remedy(Remedy::offer_slot());
+    let message = text!("link {} offers no sponsor slot", Span::value(id)).remedy(Remedy::offer_slot());
     failure(ErrorKind::NotFound, ErrorCode::NoSlot, message)
 }
 

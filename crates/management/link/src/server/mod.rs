@@ -67,6 +67,11 @@ impl Listener {
         Ok(Self { socket: runtime::net::listen(config.listen).await?, config, tls })
     }
 
+    /// Binds a port for HTTPS, with the default settings.
+    pub async fn bind_https(address: std::net::SocketAddr, tls: web::Tls) -> Result<Self, NetError> {
+        Ok(Self { socket: runtime::net::listen(address).await?, config: Config::of_address(address), tls: Some(tls) })
+    }
+
     /// Returns the certificate, unless the listener speaks plain HTTP.
     pub fn tls(&self) -> Option<web::Tls> {
         self.tls.clone()

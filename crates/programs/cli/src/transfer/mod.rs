@@ -3,14 +3,12 @@
 //! Both directions preserve modes, owners, times, extended attributes, hard links and holes.
 
 mod download;
-mod inheritance;
 mod local;
 mod remove;
 mod settings;
 mod upload;
 
 pub use download::{Download, DownloadReport, Endpoints};
-pub use inheritance::Inheritance;
 pub use local::source::read_stream;
 pub use remove::Remover;
 pub use settings::Settings;

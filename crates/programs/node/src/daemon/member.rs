@@ -173,10 +173,9 @@ impl Member {
         tiering::TieringKeys { tiering: self.tiering(), distributor, seed: self.platform.seed.clone() }
     }
 
-    /// Returns a handle for managing share links.
-    pub fn links(&self) -> link::Links {
+    /// Returns a handle for managing share links. `url` is that of this node's listener.
+    pub fn links(&self, url: Option<String>) -> link::Links {
         let Platform { clock, seed, .. } = self.platform.clone();
-        let url = self.config.share_url();
         link::Links { state: self.state.clone(), survey: self.survey.clone(), url, clock, seed }
     }
 

@@ -4,6 +4,7 @@ mod certificates;
 mod command;
 mod data_dir;
 mod limits;
+mod links;
 mod member;
 mod repair;
 mod requests;
@@ -26,6 +27,7 @@ use wire::{ErrorCode, Failure};
 
 use self::certificates::ListenerCertificates;
 use self::limits::Limits;
+use self::links::LinkListener;
 use self::repair::RepairState;
 use crate::cli::Arguments;
 use crate::config::{Config, mebibytes};
@@ -33,6 +35,7 @@ use crate::{NodeError, Result};
 
 pub use self::command::{COMMAND_QUEUE, Command, NewVolume};
 pub use self::data_dir::DataDir;
+pub use self::links::LinkSwitch;
 pub use self::member::{Member, client_identity, connect_to_issuer};
 pub use self::requests::RequestTracker;
 
@@ -65,6 +68,7 @@ pub struct Daemon {
     /// Issues login links, once the console has started.
     pub console: console::Console,
     pub certificates: ListenerCertificates,
+    pub links: LinkListener,
     pub repair: RepairState,
     /// Registered once, because volumes are opened again if a join is retried.
     block_metrics: BlockStoreMetrics,
@@ -127,6 +131,7 @@ impl Daemon {
             observations: Arc::new(Observations::new(platform.clock.clone(), &platform.metrics)),
             accesses: Arc::new(Accesses::new(platform.clock.clone())),
             volume_cache: crate::config::memory::volume_cache(&platform.files),
+            links: LinkListener::new(&config),
             platform,
             config,
             config_file: arguments.config.clone(),

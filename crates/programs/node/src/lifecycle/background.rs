@@ -162,6 +162,8 @@ fn spawn_addresses(runner: &TaskRunner, daemon: &Daemon, member: &Member) {
     );
     runner.spawn("smb", servers);
     runner.spawn("recycle bins", exports::BinEmptier(Arc::clone(&member.exports)));
+    runner.spawn("home quotas", exports::HomeLimiter::new(Arc::clone(&member.exports)));
+    runner.spawn("snapshots of deleted trees", exports::SnapshotExpirer(Arc::clone(&member.exports)));
     runner.spawn("domain accounts", smb::DomainCopier(member.smb.clone()));
 }
 

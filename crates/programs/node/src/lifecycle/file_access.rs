@@ -14,7 +14,7 @@ use types::Export;
 use wire::Endpoint;
 
 use crate::Result;
-use crate::daemon::{Daemon, Member, Platform};
+use crate::daemon::{Daemon, LinkSwitch, Member, Platform};
 
 /// How long the gateway retries through an outage. Until then its session makes a change apply exactly once, whereas a
 /// client's own retry might find that the first attempt had succeeded.
@@ -72,19 +72,16 @@ async fn supervise(daemon: &Arc<Daemon>, listener: Option<TcpListener>, links: O
     // The daemon owns the sender, so this cannot fail.
     let _ = daemon.serving.subscribe().wait_for(|is_serving| *is_serving).await.map(drop);
     let Ok(member) = daemon.member() else { return Ok(()) };
+    let runner = TaskRunner { tasks: member.file_servers.clone(), clock: member.platform.clock.clone() };
     if let Some(listener) = listener {
         serve_nfs(daemon, member, listener);
     } else if let Some(nfs) = &daemon.config.nfs {
-        let runner = TaskRunner { tasks: member.file_servers.clone(), clock: member.platform.clock.clone() };
         runner.spawn("nfs port", NfsOnDemand { daemon: Arc::clone(daemon), address: Some(nfs.listen) });
     }
     if let Some(links) = links {
-        let state = member.state.clone();
-        let gateway = Arc::clone(&member.gateway);
-        let Platform { clock, seed, .. } = member.platform.clone();
-        let connections = daemon.limits.share.clone();
-        let auditor = Arc::clone(&daemon.observations);
-        links.spawn(link::Context { state, gateway, connections, auditor, clock, seed }, &member.file_servers);
+        daemon.serve_links(member, links, &member.file_servers);
+    } else if daemon.may_switch_links() {
+        runner.spawn("link port", LinkSwitch(Arc::clone(daemon)));
     }
     let tasks = member.gateway.tasks();
     tasks.shutdown().cancelled().await;

@@ -132,6 +132,7 @@ fn start(
         .register::<Scrub>(member.scrub_context())
         .register::<cluster::membership::Replacement>(member.survey.clone())
         .register::<exports::EditTree>(Arc::clone(&member.exports))
+        .register::<exports::DeleteTree>(Arc::clone(&member.exports))
         .register::<Rollback>(member.snapshot_restorer())
         .register::<SnapshotRestore>(member.snapshot_restorer());
     let incidents = runner.incidents();

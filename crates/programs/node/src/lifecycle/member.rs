@@ -84,7 +84,7 @@ pub async fn open(daemon: &Arc<Daemon>, identity: Identity, volumes: Volumes) ->
         samples: Arc::new(StateSamples::default()),
         tasks: background,
         nfs_address: config.nfs_address(),
-        share_url: config.share_url(),
+        share_url: daemon.links.url.subscribe(),
         format_level: crate::format_level(),
     });
     let reader = BlockReader::new(state.clone(), peers.clone(), volumes);

@@ -21,6 +21,7 @@ use crate::cli::Arguments;
 use crate::config::{Config, Instance};
 use crate::daemon::{COMMAND_QUEUE, Command, Daemon, DataDir, Platform};
 use crate::rpc;
+use crate::updates::UpdateWatcher;
 use crate::{NodeError, Result};
 
 /// Anyone who can open the socket is an administrator.
@@ -206,7 +207,16 @@ async fn start_and_wait(
 async fn serve_console(daemon: &Arc<Daemon>) -> Result<()> {
     let Platform { clock, seed, files, .. } = daemon.platform.clone();
     let (owner, candidate) = (Arc::clone(daemon), Arc::clone(daemon));
+    let (newer_release, updates) = tokio::sync::watch::channel(None);
+    if UpdateWatcher::applies() {
+        let runner = control::TaskRunner { tasks: daemon.listeners.child("updates"), clock: clock.clone() };
+        runner.spawn("package lists", UpdateWatcher(newer_release));
+    }
     let environment = console::Environment {
+        newer_release: updates,
+        was_member: daemon
+            .blocking(|daemon| daemon.identity_file().read().is_ok_and(|identity| identity.is_some()))
+            .await,
         node: daemon.config.name.clone(),
         advertise: daemon.config.network.advertise.clone(),
         certificate_path: daemon.dir.console_certificate.clone(),

@@ -224,6 +224,7 @@ fn routes(daemon: &Arc<Daemon>) -> Routes {
         v1::users_server::methods(accounts::AccountsService(daemon())),
         v1::accounts_server::methods(accounts::AccountsService(daemon())),
         v1::permissions_server::methods(exports::PermissionsService(daemon())),
+        v1::trees_server::methods(exports::TreesService(daemon())),
         v1::snapshots_server::methods(admin()),
         v1::sites_server::methods(admin()),
         v1::restores_server::methods(admin()),

@@ -67,7 +67,7 @@ impl Configurer<'_> {
         let keeps_links = !self.job.scope.has_new_authority();
         let links = saved.records.iter().filter(|record| record.kind == SHARE_LINK).count();
         if !keeps_links && links > 0 {
-            self.job.warn(format!("share links were not restored ({links}): {UNTRUSTED}"));
+            self.job.warn(format!("links were not restored ({links}): {UNTRUSTED}"));
         }
         let saved = &self.withhold_shares(saved);
         let addresses = self.choose_addresses(saved);

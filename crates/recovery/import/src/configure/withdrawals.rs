@@ -40,7 +40,7 @@ const UNLISTED: Withdrawal = ("the access lists of these directories were narrow
 const JOINED: Withdrawal = ("these users joined groups, and are not in them here", Some(Remedy::add_to_groups));
 const CODE: Withdrawal =
     ("these sign-ins began to require one-time codes, and still do", Some(Remedy::drop_code_requirement));
-const LINK: Withdrawal = ("these share links ended, and are left out", None);
+const LINK: Withdrawal = ("these links ended, and are left out", None);
 
 /// Applies the withdrawals of the repository's newest configuration to `saved`. Returns warnings that name them.
 #[runtime::boxed]

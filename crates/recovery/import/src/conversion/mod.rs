@@ -252,6 +252,7 @@ impl OldJob {
             stage,
             parent: self.parent,
             restores_permissions: self.restores_permissions,
+            skips_existing: false,
             differences: self.differences.clone(),
             estimate: self.estimate,
         })

@@ -250,7 +250,7 @@ impl Copier<'_> {
                 report.restored.add(item.counts());
                 if !self.job.scope.overwrites() && matches!(item.links.first(), Some((Item::DESTINATION, _))) {
                     changed.insert(Item::DESTINATION);
-                } else if self.job.is_repetition() {
+                } else if self.job.is_repetition() || self.job.scope.skips_existing() {
                     changed.extend(item.links.iter().map(|(parent, _)| *parent));
                 }
                 continue;

@@ -148,7 +148,9 @@ impl<'a> Publisher<'a> {
         let tiered = extents.iter().filter_map(|new| pending.remove_entry(&new.extent.block)).collect();
         let mut pending = self.coded.lock();
         let coded = extents.iter().filter_map(|new| pending.remove_entry(&new.extent.block)).collect();
-        Import { lock: self.job.step_lock(), step, tiered, overwrite: self.job.scope.overwrites(), coded }
+        // A file that appears during the job also counts as existing.
+        let overwrite = self.job.scope.overwrites() && !self.job.scope.skips_existing();
+        Import { lock: self.job.step_lock(), step, tiered, overwrite, coded }
     }
 
     /// Stores blocks as replicas or shards, and returns their extents in order.

@@ -46,6 +46,9 @@ pub struct PathRestore {
     pub parent: Lin,
     /// Whether permissions are restored even where that widens access.
     pub restores_permissions: bool,
+    /// Whether an overwrite only adds what is missing.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub skips_existing: bool,
     /// The result of the comparison with which an overwrite begins.
     pub differences: Option<Differences>,
     /// What a dry run has found that the restore would download.
@@ -88,6 +91,11 @@ impl PathRestore {
 }
 
 impl Scope {
+    /// Returns whether the job leaves all existing files as they are, although its destination may exist.
+    pub const fn skips_existing(&self) -> bool {
+        matches!(self, Self::Path(restore) if restore.skips_existing)
+    }
+
     /// Returns what is written to, for people.
     pub fn subject(&self) -> String {
         match self {

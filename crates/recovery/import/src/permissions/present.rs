@@ -72,7 +72,9 @@ impl Present {
         while let Some(directory) = next
             && !saved.is_beneath(former, directory)?
         {
-            excluded.extend(self.check.gainers(&Inode::read(saved, former)?, &Inode::read(view, directory)?));
+            if !is_top_of_bin(view, directory)? {
+                excluded.extend(self.check.gainers(&Inode::read(saved, former)?, &Inode::read(view, directory)?));
+            }
             excluded.extend(self.unlisted(directory, &decision.inode));
             next = only_parent(view, directory)?;
         }
@@ -136,6 +138,14 @@ impl Present {
 
 fn exists(view: &View, lin: Lin) -> Result<bool, Failure> {
     Ok(optional(view.attributes(lin))?.is_some_and(|file| file.nlink > 0))
+}
+
+/// Returns whether a directory is a user's recycle bin, or holds those. A bin is private, but a deletion withdraws nobody's access.
+/// The directories inside it have the permissions of their originals.
+fn is_top_of_bin(view: &View, directory: Lin) -> Result<bool, Failure> {
+    let is_marked = |lin| Ok::<_, Failure>(optional(view.xattr(lin, &Export::RECYCLE_MARK.into()))?.is_some());
+    let grandparent = only_parent(view, directory)?.map(|parent| only_parent(view, parent)).transpose()?.flatten();
+    Ok(is_marked(directory)? && !grandparent.map_or(Ok(false), is_marked)?)
 }
 
 /// Returns the directory of an inode that has one name.

@@ -60,6 +60,8 @@ pub struct Existing {
     pub backed_up: Option<Revision>,
     /// `None` if the job's comparison has found all files readable that equal the backup.
     pub unreadable: Option<Unreadable>,
+    /// Whether the restore only adds what is missing.
+    pub is_kept: bool,
     pub findings: Findings,
 }
 
@@ -85,13 +87,19 @@ impl Existing {
         Ok(Place { path, inode, quotas: parent.quotas.clone() })
     }
 
+    /// Returns whether the restore leaves out an entry of the backup, with all below it, because its place is taken.
+    pub fn skips(&self, place: &Place, kind: FileKind) -> Result<bool> {
+        let is_taken = self.is_kept && place.inode.is_some();
+        Ok(is_taken && (kind != FileKind::Directory || self.directory_at(place)?.is_none()))
+    }
+
     /// Returns the directory at `place` and whether it needs the metadata of `saved`, or `None` if one must be created.
     pub fn keep_directory(&mut self, place: &Place, saved: &InodeRecord) -> Result<Option<(Lin, bool)>> {
         let Some(found) = self.directory_at(place)? else {
             self.replace(std::slice::from_ref(place), saved)?;
             return Ok(None);
         };
-        let differs = !self.has_same_metadata(&found, saved)?;
+        let differs = !self.is_kept && !self.has_same_metadata(&found, saved)?;
         if differs {
             self.findings.update_directory(place.path(), &saved.attributes(found.lin), &found);
         }

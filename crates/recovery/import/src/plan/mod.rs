@@ -103,6 +103,7 @@ impl Plan {
                 keys: backup.keys().clone(),
                 backed_up,
                 unreadable,
+                is_kept: job.scope.skips_existing(),
                 findings: Findings::default(),
             };
             let existing = Some(overwritten).filter(|_| job.scope.overwrites()).map(compare);

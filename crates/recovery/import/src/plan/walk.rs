@@ -99,6 +99,14 @@ impl Walk {
         self.backup.prefetch().await?;
         let mut level = Sorter::new(&self.spill, SORT_BYTES);
         match self.top().await? {
+            (link, kind) if self.skips(&link, kind)? => {
+                // Of the two kinds, only a directory is entered if the destination is one.
+                if kind == FileKind::Directory || !self.skips(&link, FileKind::Directory)? {
+                    let message =
+                        "only one of the source and the destination is a directory: give the whole path of the copy";
+                    return Err(ImportError::rejected(ErrorKind::InvalidRequest, message));
+                }
+            }
             (link, FileKind::Directory) => level.push(link).await?,
             (link, _) => self.files.push(link).await?,
         }
@@ -172,11 +180,17 @@ impl Walk {
             let path = self.join(&link.path, &row.name);
             let link = Link { source: entry.lin, entry: Some((parent, row.name)), ancestor, origin: None, place, path };
             match entry.kind {
+                kind if self.skips(&link, kind)? => {}
                 FileKind::Directory => next_level.push(Link { origin: origin.clone().map(Box::new), ..link }).await?,
                 _ => self.files.push(link).await?,
             }
         }
         Ok(())
+    }
+
+    fn skips(&self, link: &Link, kind: FileKind) -> Result<bool> {
+        let existing = self.existing.as_ref().zip(link.place.as_deref());
+        existing.map_or(Ok(false), |(existing, place)| existing.skips(place, kind))
     }
 
     fn join(&self, above: &str, name: &Name) -> String {

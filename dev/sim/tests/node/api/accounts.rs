@@ -121,7 +121,7 @@ async fn check_roles(client: &Client) {
 }
 
 async fn check_import(client: &Client) {
-    let import = |accounts| client.import_accounts(v1::ImportAccountsRequest { accounts });
+    let import = |accounts| client.import_accounts(v1::ImportAccountsRequest { accounts, validate_only: false });
     let jo = v1::CreateAccountRequest { full_name: "Jo Müller".to_owned(), ..user("jo", &["finance", "legal"]) };
     let before = (client.all_accounts("").await.unwrap(), client.all_groups("").await.unwrap());
     // Repeated, taken, deleted, in its password, in an invalid group, and in a deleted group.

@@ -65,6 +65,7 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "link slot cancel KEY_ID BOOKING", &["amount", "booking", "cancelled"]),
     (1, "link slot withdraw KEY_ID", &["id", "offered"]),
     (1, "link revoke KEY_ID", &["id", "state"]),
+    (1, "link serve --off", &["port", "url"]),
     (1, "user create laptop --role client --export home", &["config", "context", "expires", "name", "role"]),
     (1, "user renew laptop", &["config", "expires", "name"]),
     (1, "user update laptop --valid-for 30d", &["ends", "name"]),

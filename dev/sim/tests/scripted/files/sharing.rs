@@ -413,3 +413,81 @@ fn audited_directory_records_reads_by_links_admins_and_other_exports() {
         admin.exits(0, "audit --files --action read").assert_stdout("/all/alias (also /all/books/linked)");
     });
 }
+
+#[test]
+fn admin_turns_links_on_wherever_the_configuration_allows_it() {
+    simulate(|| {
+        let forbid = |node: &mut sim::cluster::Daemon| {
+            let setting = format!("[confinement]\nforbid_links = {}\n", node.number() == 2);
+            node.reconfigure("[confinement]\n", &setting).unwrap();
+        };
+        let mut cluster = Cluster::start_prepared(2, forbid).unwrap();
+        cluster.cli(1).ok("cluster init --bootstrap-expect 1");
+        cluster.join(2, 1).unwrap();
+        cluster.cli(2).ok("cluster status --wait");
+        let (cli, port) = (cluster.cli(1), free_ports(1).unwrap()[0]);
+        let address = std::net::SocketAddr::new(cluster.node(1).address().ip(), port);
+        let is_served = || TcpStream::connect(address).is_ok();
+        cli.ok("fs mkdir /photos");
+        cli.fails("link create /photos", "holdfast link serve");
+        cluster.cli(2).fails(&format!("link serve --port {port}"), "forbid_links");
+        cli.fails(&format!("link serve --port {}", cluster.node(1).port()), "choose another port");
+
+        cli.ok(&format!("link serve --port {port}"));
+        assert!(is_served());
+        cli.run("link create /photos").assert_stdout(&format!("https://{address}/s/"));
+        cluster.node(1).kill().unwrap();
+        cluster.node(1).start().unwrap();
+        sim::cluster::eventually("the listener", is_served);
+        cluster.cli(2).ok("link serve --off");
+        sim::cluster::eventually("the end of the listener", || !is_served());
+    });
+}
+
+#[test]
+fn link_with_the_rights_of_a_share_hides_what_any_of_its_users_cannot_read() {
+    simulate(|| {
+        let port = free_ports(1).unwrap()[0];
+        let cluster = Cluster::formed_with(1, &format!("[share]\nlisten = \"127.0.0.1:{port}\"\n")).unwrap();
+        let admin = crate::remedies::Admin::on(&cluster, 1);
+        admin.all_ok(&[
+            "group create staff",
+            "user create ann",
+            "user create bob --group staff",
+            "fs mkdir /elsewhere",
+        ]);
+        admin.ok("export create team /team --allow user:ann=write --allow group:staff=read");
+        admin.ok("fs mkdir /team/open /team/of-ann");
+        admin.ok("fs acl /team/of-ann --only user:ann=write");
+        let publish = |path: &str| {
+            let request =
+                wire::v1::CreateShareRequest { path: path.to_owned().into(), lifetime: None, with_export_rights: true };
+            admin.call(async |client| client.create_share(request).await)
+        };
+        assert!(publish("/elsewhere").unwrap_err().contains("is in no share"));
+        assert!(publish("/team/of-ann").unwrap_err().contains("is not open to everyone"));
+
+        let url = publish("/team").unwrap().url;
+        let link = Link { id: String::new(), port, path: url[url.find("/s/").unwrap()..].to_owned() };
+        assert_eq!(link.get("/open").status, 200);
+        link.assert_hidden("/of-ann");
+
+        // A recycle bin that all its users may read.
+        let team = types::Lin(admin.json("fs stat /team")["lin"].as_u64().unwrap());
+        let xattrs = vec![(types::Export::RECYCLE_MARK.into(), "1".into())];
+        let bin = types::NewInode { xattrs, ..types::NewInode::new(types::FileKind::Directory, 0o755) };
+        let bin = Change::Create(types::Create::new(team, types::Name::new("bin").unwrap(), bin));
+        admin.call(async |client| client.open_session("test").await?.execute_one("create", bin).await).unwrap();
+        link.assert_hidden("/bin");
+
+        admin.ok("fs acl /team/open --only group:staff=read");
+        link.assert_hidden("/open");
+        admin.ok("fs mkdir /team/not-bob");
+        admin.ok("fs acl /team/not-bob --set user:bob=none");
+        link.assert_hidden("/not-bob");
+
+        // All remaining users may now read this, but the link must not grow.
+        admin.ok("export update team --allow group:staff=none");
+        link.assert_hidden("/of-ann");
+    });
+}

@@ -91,7 +91,7 @@ fn listings(cli: &Cli) -> Vec<Vec<Value>> {
     rows
 }
 
-/// Configures one of everything, and returns the URL of a share link.
+/// Configures one of everything, and returns the URL of a link.
 fn configure(old: &Cli, webhook: &Webhook) -> String {
     fs::create_dir(old.dir().join("bucket")).unwrap();
     fs::write(old.dir().join("note"), "the note").unwrap();
@@ -278,7 +278,7 @@ fn revocations_and_a_new_authority_lock_out_old_certificates() {
         let new = recovered.cli(1).in_dir(lost.dir());
         let warnings = new.json("cluster recover --kit DIR/kit --new-authority")["warnings"].to_string();
         assert_eq!([new.rows("link list").len(), new.rows("notify list").len()], [0, 0]);
-        assert!(warnings.contains("share links were not restored") && warnings.contains("hook"), "{warnings}");
+        assert!(warnings.contains("links were not restored") && warnings.contains("hook"), "{warnings}");
         let ann = new.json("user show ann");
         assert_eq!((&ann["uid"], &ann["has_password"]), (&json!(70_000), &json!(false)));
         let refused = clients.exits(DENIED, &as_user("honest", "cluster status")).assert_stderr("holdfast user renew");

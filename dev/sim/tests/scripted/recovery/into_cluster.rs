@@ -67,3 +67,62 @@ fn restores_into_the_cluster_recreate_parents_and_follow_no_links() {
         admin.ok("snapshot restore wed /homes/mal/relative --to /link");
     });
 }
+
+#[test]
+fn restore_into_an_existing_tree_keeps_or_replaces_its_files_and_removes_none() {
+    simulate(|| {
+        let (_cluster, admin) = start_old(&[]);
+        let write =
+            |path: &str, text: &str| drop(admin.with_input(text.as_bytes()).ok(&format!("fs put - /team/{path}")));
+        let read = |paths: [&str; 4]| paths.map(|path| admin.ok(&format!("fs cat /team/{path}")));
+        admin.ok("fs mkdir -p /team/sub/gone");
+        for path in ["edited", "sub/deleted", "sub/gone/deep"] {
+            write(path, "old");
+        }
+        admin.all_ok(&["snapshot create wed", "policy create p --site cloud /team", "backup run p"]);
+
+        for restore in
+            ["snapshot restore wed /team --to /team", "restore --kit DIR/kit --path /team --to-cluster /team"]
+        {
+            admin.all_ok(&["fs rm /team/sub/deleted", "fs rm -r /team/sub/gone"]);
+            write("edited", "newer");
+            write("sub/added", "newer");
+            let paths = ["edited", "sub/added", "sub/deleted", "sub/gone/deep"];
+            admin.fails(restore, "exists");
+
+            admin.ok(&format!("{restore} --skip-existing"));
+            assert_eq!(read(paths), ["newer", "newer", "old", "old"], "{restore}");
+
+            admin.ok(&format!("{restore} --overwrite"));
+            assert_eq!(read(paths), ["old", "newer", "old", "old"], "{restore}");
+            let undo = admin.rows("snapshot list").pop().unwrap()["name"].as_str().unwrap().to_owned();
+            assert_eq!(admin.ok(&format!("fs cat --at {undo} /team/edited")), "newer", "{restore}");
+        }
+
+        for restore in
+            ["snapshot restore wed /team/edited --to", "restore --kit DIR/kit --path /team/edited --to-cluster"]
+        {
+            admin.fails(&format!("{restore} /team/sub --skip-existing"), "is a directory");
+        }
+        admin.all_ok(&["fs mkdir -m 711 /other", "snapshot restore wed /team --to /other --overwrite"]);
+        assert!(admin.json("fs stat /other")["mode"] == "0711" && admin.ok("fs cat /other/edited") == "old");
+
+        // A directory has taken the name of a file.
+        admin.all_ok(&["fs rm /team/edited", "fs mkdir /team/edited"]);
+        write("edited/work", "newer");
+        admin.ok("snapshot restore wed /team --skip-existing");
+        assert_ne!(admin.run("snapshot restore wed /team --overwrite").code, Some(0));
+        assert_eq!(admin.ok("fs cat /team/edited/work"), "newer");
+    });
+}
+
+#[test]
+fn passphrase_beside_a_site_opens_no_url() {
+    simulate(|| {
+        let (cluster, _) = start_old(&[]);
+        let (url, passphrase) = ("file:///etc".to_owned(), "guessed".to_owned());
+        let request = wire::v1::StartRestoreRequest { site: Some(1), url, passphrase, ..Default::default() };
+        let refusal = crate::remedies::Admin::on(&cluster, 1).call(async |client| client.start_restore(request).await);
+        assert!(refusal.unwrap_err().contains("in place of a site"));
+    });
+}

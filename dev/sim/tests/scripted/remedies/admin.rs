@@ -87,7 +87,7 @@ impl Admin {
     }
 
     /// Makes requests through the API, on the node's machine.
-    pub(super) fn call<T>(&self, requests: impl AsyncFnOnce(Client) -> Result<T, ClientError>) -> Result<T, String> {
+    pub fn call<T>(&self, requests: impl AsyncFnOnce(Client) -> Result<T, ClientError>) -> Result<T, String> {
         let called = Runtime::on(&self.machine).block_on(async {
             let options = Options::new(vec![Endpoint::Unix(self.socket.clone())], Tasks::new("test"));
             requests(Client::connect(options).await?).await

@@ -118,6 +118,7 @@ remedy_tests! {
         ChangesLost: "Only a person can merge conflicting versions, and only a dismissal ends the alert.";
         CheckFailed: "It takes a defect or a damaged record, which the remedy can only find.";
         NotificationRemoved: "It is a last message to the removed destination, and not a condition.";
+        SharesOnOneNode: "It needs Samba, so the tests of real SMB shares provoke it and follow its remedy.";
         SiteMoved: "It is a notice that ends by itself, so that an intruder cannot end it.";
         SmbUnavailable: "It needs Samba, so the tests of real SMB shares provoke it and follow its remedy.";
     }

@@ -68,7 +68,7 @@ fn cancelled_prune_changes_nothing_and_releases_the_site() {
         fixture.wait_for_phase("prune-1", "waiting for backups", |_| true);
         assert_contains(&fixture.cli.ok("status"), "job prune-1 (cloud): waiting for backups");
         assert_eq!(fixture.column("job list --kind prune", "job"), ["prune-1"]);
-        let kinds = "acl, backup, defragment, disk-replace, heal, move, prune, rebuild, recall, restore, rotate-ca, scrub, snapshot-restore, snapshot-rollback, tier, verify";
+        let kinds = "acl, backup, defragment, delete, disk-replace, heal, move, prune, rebuild, recall, restore, rotate-ca, scrub, snapshot-restore, snapshot-rollback, tier, verify";
         fixture.cli.exits(2, "job list --kind prunes").assert_stderr(kinds);
         fixture.cli.exits(4, "job dismiss prune-1").assert_stderr("still running");
 

@@ -1,10 +1,12 @@
 //! Downloads a live file or its version in a snapshot.
 
+use std::ops::Range;
+
 use axum::http::{HeaderMap, Method};
 use bytes::Bytes;
 use client::{ClientError, FileReader, Parts};
-use futures::stream;
-use types::Attributes;
+use futures::{Stream, stream};
+use types::{Attributes, SnapshotId};
 
 use super::listing;
 use super::location::{Location, Source};
@@ -15,11 +17,7 @@ const ZEROS_LENGTH: u64 = 1 << 20;
 
 pub async fn download(page: Page, method: Method, headers: HeaderMap) -> PageResult {
     let location = Location::of(&page)?;
-    let snapshot = match location.source {
-        Source::Live => None,
-        Source::Snapshot(snapshot) => Some(snapshot),
-        Source::Backup(..) => return Err(PageError::invalid("Restore the file, then download it.")),
-    };
+    let snapshot = snapshot_of(&location)?;
     let client = page.client().await?;
     let lin = listing::existing(&client, &location, snapshot).await?.lin;
     let inode = client.describe(lin, Parts { xattrs: false, content: true }, snapshot).await?;
@@ -27,10 +25,21 @@ pub async fn download(page: Page, method: Method, headers: HeaderMap) -> PageRes
     let reader = client.read_inode(inode, snapshot)?;
     let name = location.path.components().last().unwrap_or_default();
     let version = format!("{}-{}.{}", lin.0, ctime.seconds, ctime.nanoseconds);
-    Ok(web::Download { name, size, version: &version }.respond(&method, &headers, |range| {
-        let chunks = Chunks { offset: range.start, hole: 0, data: None, reader: reader.within(range) };
-        stream::try_unfold(chunks, Chunks::next)
-    }))
+    Ok(web::Download { name, size, version: &version }.respond(&method, &headers, |range| bytes(reader, range)))
+}
+
+/// Returns the snapshot to read from, or `None` for the live files. The nodes cannot decrypt a backup.
+pub fn snapshot_of(location: &Location) -> Result<Option<SnapshotId>, PageError> {
+    match location.source {
+        Source::Live => Ok(None),
+        Source::Snapshot(snapshot) => Ok(Some(snapshot)),
+        Source::Backup(..) => Err(PageError::invalid("Restore the file, then download it.")),
+    }
+}
+
+/// Returns a range of a file.
+pub fn bytes(reader: FileReader, range: Range<u64>) -> impl Stream<Item = Result<Bytes, ClientError>> {
+    stream::try_unfold(Chunks { offset: range.start, hole: 0, data: None, reader: reader.within(range) }, Chunks::next)
 }
 
 /// A file's bytes, with zeros for its holes.

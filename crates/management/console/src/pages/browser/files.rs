@@ -4,13 +4,13 @@ use axum::Form;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use maud::{Markup, html};
-use types::{Attributes, Change, FileKind, Name, Removal};
+use types::{Attributes, FileKind, Name};
 use web::format;
 use wire::v1;
 
-use super::listing::{self, Entry, Listing, Version};
+use super::listing::{Entry, Listing, Version};
 use super::location::{Location, Source, escape, unescape};
-use super::permissions;
+use super::{archive, deletion, moving, permissions, upload};
 use crate::form::{Fields, Frame};
 use crate::pages::names::Names;
 use crate::ui::{self, Tone};
@@ -34,7 +34,10 @@ pub async fn show(page: Page) -> PageResult {
     let names = Box::pin(Names::fetch(&page, uids, gids)).await?;
     let is_directory = listing.found.attributes.kind == FileKind::Directory;
     let buttons = html! {
-        @if location.source == Source::Live && is_directory { a.button href=(location.url(FOLDER_PATH)) { "New folder" } }
+        @if location.source == Source::Live && is_directory {
+            a.button href=(location.url(FOLDER_PATH)) { "New folder" }
+            a.button href=(location.url(upload::PATH)) { "Upload" }
+        }
         (versions_button(&page, &location))
         @if location.source == Source::Live && page.may("Shares/Create") {
             a.button href=(location.url("/shares")) { "Publish by link" }
@@ -42,10 +45,7 @@ pub async fn show(page: Page) -> PageResult {
         @if location.source == Source::Live && listing.found.attributes.kind != FileKind::Symlink {
             a.button href=(location.url(permissions::PATH)) { "Permissions" }
         }
-        // Only an empty directory can be deleted.
-        @if location.source != Source::Live || (listing.entries.is_empty() && from.is_empty()) {
-            (actions(&page, &location, &listing.found))
-        }
+        (actions(&page, &location, &listing.found))
     };
     let body = html! {
         @if let Some(version) = &listing.version { (banner(&page, &location, version)) }
@@ -104,7 +104,7 @@ fn directory(page: &Page, location: &Location, listing: &Listing, from: &[u8], n
         } @else if location.path.is_root() && location.source == Source::Live {
             (ui::empty("No files yet", html! { "Create a " a href="/exports" { "share" } ", and copy files to it." }))
         } @else {
-            (ui::empty("This directory is empty", "Deleted files may still be in a snapshot or backup."))
+            (ui::empty("This folder is empty", "Deleted files may still be in a snapshot or backup."))
         }
         nav.pager aria-label="Pages" {
             @if !from.is_empty() { a.button href=(location.url("/files")) { "First page" } }
@@ -127,11 +127,7 @@ fn row(page: &Page, location: &Location, name: &Name, entry: &Entry, names: &Nam
             td { (ui::time(mtime.seconds)) }
             td.mono { (format!("{mode:04o}")) }
             td.nowrap { (names.user(uid)) ":" (names.group(gid)) }
-            td {
-                @if kind != FileKind::Directory || location.source != Source::Live {
-                    div.actions { (actions(page, location, entry)) }
-                }
-            }
+            td { div.actions { (actions(page, location, entry)) } }
         }
     }
 }
@@ -146,16 +142,21 @@ fn icon(kind: FileKind) -> Markup {
 }
 
 fn actions(page: &Page, location: &Location, entry: &Entry) -> Markup {
-    let has_data = entry.attributes.kind == FileKind::File && !matches!(location.source, Source::Backup(..));
-    let question = format!("Delete {}?", web::name::display(&location.path()));
+    let download = match entry.attributes.kind {
+        _ if matches!(location.source, Source::Backup(..)) => None,
+        FileKind::File => Some(("/files/download", "Download")),
+        FileKind::Directory => Some((archive::PATH, "Download ZIP")),
+        _ => None,
+    };
     html! {
-        @if has_data { a.button href=(location.url("/files/download")) { "Download" } }
+        @if let Some((route, label)) = download { a.button href=(location.url(route)) { (label) } }
         @if location.source != Source::Live {
             @if page.may("Restores/Start") {
                 a.button.primary[entry.is_deleted] href=(location.url("/restores/new")) { "Restore" }
             }
         } @else if !location.path.is_root() {
-            (page.button(&location.url("/files/delete"), "Delete", Some(question.as_str())))
+            a.button href=(location.url(moving::PATH)) { "Move" }
+            (deletion::button(page, location, entry.attributes.kind))
         }
     }
 }
@@ -213,26 +214,4 @@ fn folder_form(page: &Page, fields: &Fields) -> PageResult {
     let name = fields.required("name", "Name", "It inherits the permissions of the folder above.");
     let body = html! { (location.breadcrumbs("/files")) (fields.card(page, &frame, name)) };
     Ok(fields.respond(page.render("New folder", body)))
-}
-
-pub async fn delete(page: Page) -> PageResult {
-    let location = Location::of(&page)?;
-    let (Source::Live, Some(name)) = (location.source, location.path.names().pop()) else {
-        return Err(PageError::invalid("Only live files and directories can be deleted."));
-    };
-    let client = page.client().await?;
-    let expect = match listing::existing(&client, &location, None).await?.kind {
-        FileKind::Directory => Removal::Directory,
-        _ => Removal::NotDirectory,
-    };
-    let directory = location.parent();
-    let parent = listing::existing(&client, &directory, None).await?.lin;
-    let session = client.open_session("console").await?;
-    let removed = session.execute_one("delete it", Change::Remove { parent, name, expect }).await;
-    // A session that is not closed expires.
-    let _ = session.close().await;
-    removed?;
-    let path = web::name::display(&location.path());
-    let notice = format!("Deleted {path}. If a snapshot or backup has it, restore it under Earlier versions.");
-    Ok(page.redirect(&directory.url("/files"), notice))
 }

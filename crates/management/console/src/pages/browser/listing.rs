@@ -3,7 +3,9 @@
 use axum::http::StatusCode;
 use bytes::Bytes;
 use client::{Client, Parts};
-use types::{Attributes, Epoch, ErrorKind, FileKind, Lin, NAME_LENGTH_MAX, Name, RelativePath, SiteId, SnapshotId};
+use types::{
+    Attributes, Change, Epoch, ErrorKind, FileKind, Lin, NAME_LENGTH_MAX, Name, RelativePath, SiteId, SnapshotId,
+};
 use wire::{InvalidMessage, v1};
 
 use super::location::{Location, Source};
@@ -106,6 +108,21 @@ pub async fn existing(client: &Client, location: &Location, snapshot: Option<Sna
     let found = find(client, &location.path, snapshot).await?;
     let problem = if snapshot.is_some() { "is not in the snapshot" } else { "does not exist" };
     found.ok_or_else(|| PageError::not_found(format!("{} {problem}.", web::name::display(&location.path()))))
+}
+
+/// Like [`existing`], for a live directory.
+pub async fn existing_directory(client: &Client, location: &Location) -> Result<Attributes> {
+    let found = Some(existing(client, location, None).await?).filter(|found| found.kind == FileKind::Directory);
+    found.ok_or_else(|| PageError::invalid(format!("{} is not a folder.", web::name::display(&location.path()))))
+}
+
+/// Makes one change to the live files, in a session of its own.
+pub async fn commit(client: &Client, action: &'static str, change: Change) -> Result<()> {
+    let session = client.open_session("console").await?;
+    let result = session.execute_one(action, change).await;
+    // A session that is not closed expires.
+    let _ = session.close().await;
+    Ok(result.map(drop)?)
 }
 
 async fn describe_snapshot(client: &Client, id: SnapshotId) -> Result<Version> {

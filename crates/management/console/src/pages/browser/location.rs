@@ -33,6 +33,20 @@ impl Location {
         Self::parse(source, &page.query("path").unwrap_or_default())
     }
 
+    /// Like [`Self::of`], for a page that changes files.
+    pub fn live(page: &Page) -> Result<Self> {
+        let location = Self::of(page)?;
+        if location.source != Source::Live {
+            return Err(PageError::invalid("The files of a snapshot or a backup cannot be changed."));
+        }
+        Ok(location)
+    }
+
+    /// Returns the name of the last component. Fails for the root.
+    pub fn name(&self) -> Result<Name> {
+        self.path.names().pop().ok_or_else(|| PageError::invalid("This is not possible for the top folder."))
+    }
+
     pub fn parse(source: Source, path: &[u8]) -> Result<Self> {
         Ok(Self { source, path: RelativePath::parse(path).map_err(PageError::invalid)? })
     }

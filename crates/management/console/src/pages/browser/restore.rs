@@ -3,7 +3,7 @@
 
 use axum::extract::Multipart;
 use axum::http::StatusCode;
-use client::Client;
+use client::{Client, ExistingFiles};
 use maud::{Markup, html};
 use types::{NAME_LENGTH_MAX, Name};
 use wire::JobName;
@@ -19,6 +19,11 @@ use crate::{Page, PageError, PageResult, Result};
 
 /// The alternative names that are tried if the original one is in use.
 const SUGGESTIONS_MAX: usize = 20;
+const EXISTING: [(&str, &str); 3] = [
+    ("", "Do not restore"),
+    ("skip", "Keep its files, and add what is missing. This resumes a restore."),
+    ("replace", "Replace the files that differ, after a snapshot"),
+];
 const NOT_EARLIER: &str = "Choose a snapshot or a backup to restore from.";
 
 pub async fn list(page: Page) -> PageResult {
@@ -36,7 +41,7 @@ pub async fn show(page: Page) -> PageResult {
     let destination = free_destination(&page.client().await?, &location).await?;
     let notice = html! {
         @if destination.path != location.path {
-            (ui::alert(Tone::Info, "The original path exists and will not be overwritten, so another one is suggested."))
+            (ui::alert(Tone::Info, "The original path exists, so another one is suggested. To restore into it, enter it, and choose what happens to its files."))
         }
     };
     render(&page, &location, &Fields::of(&[("destination", &escape(&destination.path()))]), notice).await
@@ -44,7 +49,7 @@ pub async fn show(page: Page) -> PageResult {
 
 pub async fn submit(page: Page, form: Multipart) -> PageResult {
     let location = Location::of(&page)?;
-    let fields = Fields::read_upload(form, &["destination", "kit"]).await?;
+    let fields = Fields::read_upload(form, &["destination", "existing", "kit"]).await?;
     if fields.optional("kit").is_some() {
         page.require_confidential()?;
     }
@@ -61,14 +66,19 @@ async fn start(page: &Page, location: &Location, fields: &Fields) -> Result<Stri
     }
     let client = page.client().await?;
     let destination = Location::parse(Source::Live, &unescape(fields.exact("destination")))?;
-    if listing::find(&client, &destination.path, None).await?.is_some() {
-        let message = "The destination exists and will not be overwritten. Choose another path.";
+    let existing = ExistingFiles::of(fields.text("existing") == "replace", fields.text("existing") == "skip");
+    if existing == ExistingFiles::Refuse && listing::find(&client, &destination.path, None).await?.is_some() {
+        let message = "The destination exists. Choose another path, or whether to keep or to replace its files.";
         return Err(PageError::new(StatusCode::CONFLICT, message).at("destination"));
     }
     let started = match location.source {
         Source::Live => return Err(PageError::invalid(NOT_EARLIER)),
+        // The destination would get the owner and the permissions of the source.
+        Source::Backup(..) if existing == ExistingFiles::Replace && destination.path != location.path => {
+            return Err(PageError::invalid("A backup replaces files only at their original path.").at("existing"));
+        }
         Source::Snapshot(snapshot) => {
-            client.start_snapshot_restore(snapshot, &location.file_path()?, &destination.file_path()?).await?
+            client.start_snapshot_restore(snapshot, &location.file_path()?, &destination.file_path()?, existing).await?
         }
         Source::Backup(site, backup) => {
             let kit = fields.optional("kit").map(|_| kit::uploaded(fields)).transpose()?;
@@ -76,6 +86,8 @@ async fn start(page: &Page, location: &Location, fields: &Fields) -> Result<Stri
                 backup: backup.0,
                 path: location.path().into(),
                 destination: destination.path().into(),
+                overwrite: existing == ExistingFiles::Replace,
+                skip_existing: existing == ExistingFiles::Skip,
                 ..v1::RestorePath::default()
             };
             let request = v1::StartRestoreRequest {
@@ -118,7 +130,7 @@ async fn render(page: &Page, location: &Location, fields: &Fields, notice: Marku
         ("Path", html! { (ui::name(&location.path())) " " span.muted { (listing.found.attributes.kind.to_string()) } }),
         ("From", html! { (version.label) ", taken " (ui::time(version.time)) }),
     ];
-    let hint = r"Missing directories above it get the owner and permissions that they have in the snapshot or backup, or else belong to root. `\xNN` stands for one byte.";
+    let hint = r"Missing folders above it get the owner and permissions that they have in the snapshot or backup, or else belong to root. `\xNN` stands for one byte.";
     let body = html! {
         (notice)
         form.card.restore method="post" enctype="multipart/form-data" action=(location.url("/restores/new")) {
@@ -126,6 +138,7 @@ async fn render(page: &Page, location: &Location, fields: &Fields, notice: Marku
             (fields.error(page))
             (ui::facts(&facts))
             (fields.required("destination", "Restore to", hint))
+            (fields.select("existing", "If it exists", "Files that exist only there stay in any case. A snapshot that precedes the restore stays until you delete it.", &EXISTING))
             (key)
             div.actions {
                 button.primary { "Start restore" }

@@ -17,6 +17,7 @@ use super::location::unescape;
 use crate::form::{Fields, Frame};
 use crate::pages::incident;
 use crate::pages::jobs::general::{rollback_notes, wait_briefly};
+use crate::presets::Presets;
 use crate::ui::{self, Tone};
 use crate::{Page, PageError, PageResult, Result, problem};
 
@@ -214,7 +215,7 @@ fn lock_card(page: &Page, snapshot: SnapshotId, fields: &Fields) -> Markup {
     let frame = Frame { title: "Lock", action: &action, method: "Snapshots/Lock", button: "Lock snapshot", confirm };
     let controls = html! {
         p { "Nobody can delete a locked snapshot, not even an admin. It keeps its space even if the cluster fills up." }
-        (fields.required("period", "Lock for", "Such as `30d`: at most 366d, and 31d for an operator."))
+        (fields.preset("period", "Lock for", "At most a year, and 31 days for an operator.", &Presets::periods("Choose a period")))
     };
     fields.card(page, &frame, controls)
 }
@@ -223,7 +224,7 @@ fn rollback_card(page: &Page, snapshot: SnapshotId, fields: &Fields) -> Markup {
     let action = format!("/snapshots/{}/rollbacks", snapshot.0);
     let frame = Frame::new("Roll back", &action, ROLLBACK, "Preview rollback");
     let controls = html! {
-        p { "A rollback makes a file or directory equal to its version in this snapshot, and removes what was added since." }
+        p { "A rollback makes a file or folder equal to its version in this snapshot, and removes what was added since." }
         (fields.required("path", "Path", "Such as `/projects/film`. The preview changes nothing."))
         (fields.input("changed_by", "Only the changes of", "A user. The changes of everyone else are kept."))
         (fields.input("changed_from", "Only the changes from", "An IP address or a network."))

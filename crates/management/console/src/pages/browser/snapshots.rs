@@ -29,7 +29,7 @@ async fn render(page: Page, fields: Fields) -> PageResult {
             form.actions method="post" action="/snapshots" {
                 (page.csrf())
                 input name="name" value=(fields.exact("name")) placeholder="Name" aria-label="Name of the new snapshot" required;
-                input name="path" value=(fields.exact("path")) placeholder="Directory (optional)" aria-label="Directory that it covers; all files if empty";
+                input name="path" value=(fields.exact("path")) placeholder="Folder (optional)" aria-label="Folder that it covers; all files if empty";
                 button.primary { "Create snapshot" }
             }
         }
@@ -38,7 +38,7 @@ async fn render(page: Page, fields: Fields) -> PageResult {
     let body = html! {
         (fields.error(&page))
         @if snapshots.is_empty() {
-            (ui::empty("No snapshots", "A snapshot preserves all files, or one directory, as they are now, and takes space only as they change."))
+            (ui::empty("No snapshots", "A snapshot preserves all files, or one folder, as they are now, and takes space only as they change."))
         } @else {
             (ui::table(&["Name", "Covers", "Created", "State", "#Deleting frees", ""], rows))
             (ui::measurement(&space, page.now()))

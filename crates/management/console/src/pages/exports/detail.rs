@@ -99,7 +99,7 @@ fn overview(page: &Page, export: &v1::Export, nfs_servers: &[String]) -> Markup 
         @if !export.blocked.is_empty() { "; blocked: " (export.blocked.join(", ")) }
     };
     let access = super::access_summary(export);
-    let mut facts = vec![("Directory", super::path(export)), ("Access", access), ("Clients", clients)];
+    let mut facts = vec![("Folder", super::path(export)), ("Access", access), ("Clients", clients)];
     if !export.current_path.is_empty() {
         facts.extend(mounts(page, export, &MountCommands::new(export, nfs_servers)));
     }
@@ -135,7 +135,7 @@ fn mounts(page: &Page, export: &v1::Export, commands: &MountCommands) -> [(&'sta
         @if !export.smb_problem.is_empty() { (ui::alert(Tone::Warn, ui::message(&export.smb_problem))) }
         @if !export.smb_warning.is_empty() {
             @let remedies = Vec::from_iter(export.smb_remedies.iter().map(types::problem::Remedy::from));
-            (ui::alert(Tone::Warn, html! { (ui::message(&export.smb_warning)) (crate::problem::remedies(None, &remedies)) }))
+            (ui::alert(Tone::Warn, html! { (ui::message(&export.smb_warning)) (crate::problem::remedies(Some(page), &remedies)) }))
         }
     };
     [("SMB", smb), ("NFS", nfs), ("FUSE", fuse)]
@@ -147,7 +147,7 @@ fn access_card(page: &Page, export: &v1::Export, submitted: &Fields) -> Markup {
     let frame = Frame::new("Who has access", &action, "Exports/Update", "Save access");
     let controls = html! {
         (form::section(ACCESS))
-        p.muted { "A change applies at once, and opens nothing that is private or restricted. To restrict a directory inside, open it under Files." }
+        p.muted { "A change applies at once, and opens nothing that is private or restricted. To restrict a folder inside, open it under Files." }
         (access::controls(fields, &export.allow))
     };
     fields.card(page, &frame, controls)

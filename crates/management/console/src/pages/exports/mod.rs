@@ -1,7 +1,7 @@
 //! The list of exports, which the console calls shares, and the form that creates one.
 
 mod detail;
-mod picker;
+pub(super) mod picker;
 mod protection;
 mod snapshots;
 
@@ -16,13 +16,14 @@ use wire::v1;
 
 use super::access::{self, Changes};
 use crate::form::{Fields, Frame};
+use crate::presets::Presets;
 use crate::ui::{self, Tone};
 use crate::{App, Page, PageError, PageResult, Result};
 
 const NEW_EXPORT: Frame<'static> = Frame::new("New share", "/exports", "Exports/Create", "Create share");
 
 /// [`Export::OWN_ADDRESS`] as the value of a control.
-const OWN_ADDRESS: &str = "0.0.0.0";
+pub const OWN_ADDRESS: &str = "0.0.0.0";
 
 /// The key in [`ExportPatch::SETTINGS`] and the label of each setting that is a checkbox.
 const CHECKBOXES: [(&str, &str); 10] = [
@@ -98,6 +99,7 @@ fn settings(fields: &Fields) -> Result<v1::Export> {
         let label = match setting.key {
             "clients" => "Client networks",
             "recycle_bin" => "Recycle bin",
+            "home_quota" => "Quota of each home",
             key => key,
         };
         // A browser sends a checkbox only if it is checked, and its value means nothing.
@@ -116,7 +118,7 @@ fn settings(fields: &Fields) -> Result<v1::Export> {
 pub async fn directory(client: &Client, path: &FilePath) -> Result<Lin> {
     let found = client.resolve(path, LastLink::Follow, None).await?;
     if found.kind != FileKind::Directory {
-        return Err(PageError::invalid(format!("{path} is not a directory.")));
+        return Err(PageError::invalid(format!("{path} is not a folder.")));
     }
     Ok(found.lin)
 }
@@ -133,7 +135,7 @@ async fn render(page: &Page, fields: &Fields) -> PageResult {
     let suggestions = access::suggestions(page).await?;
     let rows = html! { @for export in &exports { (row(export)) } };
     let empty = ui::empty("No shares", "A share is a folder that people open from Windows, macOS or Linux.");
-    let list = ui::table_or(&["Name", "Directory", "Network path", "Who has access", ""], rows, empty);
+    let list = ui::table_or(&["Name", "Folder", "Network path", "Who has access", ""], rows, empty);
     let form = fields.card(page, &NEW_EXPORT, controls(fields, &addresses));
     Ok(fields.respond(page.render("Shares", html! { (ui::live("exports", list)) (form) (suggestions) })))
 }
@@ -143,12 +145,12 @@ fn controls(fields: &Fields, addresses: &[String]) -> Markup {
         div.fields { (fields.required("name", "Name", "Such as `Finance`. A final `$` hides the share from lists.")) }
         h3 { "Who has access" }
         p.muted {
-            "If you name nobody, every account may read and write. A directory that exists already keeps its permissions."
+            "If you name nobody, every account may read and write. A folder that exists already keeps its permissions."
         }
         (access::controls(fields, &[]))
         details.more open[fields.is_rejected()] {
-            summary { "More options: directory, recycle bin, home folders, NFS" }
-            div.fields { (picker::control(fields)) }
+            summary { "More options: folder, recycle bin, home folders, NFS" }
+            div.fields { (picker::control(fields, "Folder", "By default `/NAME`. It is created if it is missing.")) }
             (settings_controls(fields, addresses))
         }
     }
@@ -161,11 +163,21 @@ fn settings_controls(fields: &Fields, addresses: &[String]) -> Markup {
     html! {
         div.fields {
             (fields.select("address", "SMB", "For Windows and macOS. Only a floating address fails over to another node.", &smb_choices))
-            (fields.input("recycle_bin", "Recycle bin", "Keeps what SMB users delete for this long, such as `30d`."))
+            (recycle_bin_control(fields))
+            (fields.input("home_quota", "Quota of each home", "For home folders, such as `20GB`. A home's own quota takes precedence."))
             (fields.input("clients", "Client networks", clients_hint))
         }
         @for (key, label) in CHECKBOXES { (fields.checkbox(key, label)) }
     }
+}
+
+pub fn recycle_bin_control(fields: &Fields) -> Markup {
+    fields.preset(
+        "recycle_bin",
+        "Recycle bin",
+        "How long it keeps what SMB users delete.",
+        &Presets::periods("No recycle bin"),
+    )
 }
 
 fn row(export: &v1::Export) -> Markup {
@@ -192,7 +204,7 @@ fn access_summary(export: &v1::Export) -> Markup {
     html! {
         (access::of_share(export))
         @if !export.limited_by_acl.is_empty() {
-            div.muted { "The directory's own permissions give less than the share's list." }
+            div.muted { "The folder's own permissions give less than the share's list." }
         }
     }
 }
@@ -208,7 +220,7 @@ fn path(export: &v1::Export) -> Markup {
     html! {
         (ui::name(export.path.as_bytes()))
         @if export.current_path.is_empty() {
-            " " (ui::badge(Tone::Bad, "removed")) " It cannot be mounted: restore its directory, or delete the share."
+            " " (ui::badge(Tone::Bad, "removed")) " It cannot be mounted: restore its folder, or delete the share."
         } @else if export.current_path != export.path.as_bytes() {
             span.muted { " (now " (ui::name(&export.current_path)) ")" }
         }

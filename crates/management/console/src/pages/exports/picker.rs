@@ -17,12 +17,12 @@ const CHOICES_MAX: usize = 500;
 const LEVELS_MAX: usize = 8;
 
 /// Returns the control, and the place for its choices.
-pub fn control(fields: &Fields) -> Markup {
+pub fn control(fields: &Fields, label: &str, hint: &str) -> Markup {
     let input = html! {
         input name="path" value=(fields.exact("path")) autocomplete="off" spellcheck="false"
             data-picker=(PATH) data-target="directories";
     };
-    let field = ui::field("Directory", "By default `/NAME`. It is created if it is missing.", input);
+    let field = ui::field(label, hint, input);
     html! { div { (fields.with_error("path", field)) div #directories {} } }
 }
 
@@ -38,7 +38,7 @@ pub async fn show(page: Page) -> PageResult {
             @if let Some((parent, _)) = path.split() { (choice(&parent, b"Up")) }
             @for name in &names { (choice(&path.join(name), name.as_bytes())) }
             @if has_more { span.muted { "There may be more: type the path." } }
-            @if names.is_empty() && !has_more { span.muted { "no directories" } }
+            @if names.is_empty() && !has_more { span.muted { "no folders" } }
         }
     };
     Ok(web::html(choices))

@@ -13,7 +13,7 @@ pub const SECTION: &str = "protection";
 /// Adds the export's directory to the paths of a policy.
 pub async fn add_to_policy(page: &Page, export: &v1::Export, fields: &Fields) -> Result<String> {
     let path = String::from_utf8(export.current_path.to_vec()).ok().filter(|path| !path.is_empty());
-    let path = path.ok_or_else(|| PageError::invalid("A policy cannot name the directory of this share."))?;
+    let path = path.ok_or_else(|| PageError::invalid("A policy cannot name the folder of this share."))?;
     let client = page.client().await?;
     let policies = client.policies().await?;
     let found = policies.into_iter().find(|policy| policy.spec.name == fields.text("policy"));

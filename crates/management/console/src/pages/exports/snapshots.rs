@@ -98,7 +98,7 @@ async fn own_schedule<'a>(
 /// Creates, changes or deletes the share's schedule.
 pub async fn save(page: &Page, export: &v1::Export, fields: &Fields) -> Result<String> {
     let path = String::from_utf8(export.current_path.to_vec()).ok().filter(|path| !path.is_empty());
-    let path = path.ok_or_else(|| PageError::invalid("A schedule cannot name the directory of this share."))?;
+    let path = path.ok_or_else(|| PageError::invalid("A schedule cannot name the folder of this share."))?;
     let client = page.client().await?;
     let schedules = client.snapshot_schedules().await?;
     let existing = own_schedule(&client, &schedules, export).await?;

@@ -1,6 +1,7 @@
 //! The step that gives this node its data disks.
 
 use axum::Form;
+use client::Client;
 use maud::{Markup, html};
 use web::format;
 use wire::v1;
@@ -30,15 +31,29 @@ pub async fn submit(page: Page, Form(fields): Form<Fields>, step: Step) -> PageR
 }
 
 async fn add(page: &Page, fields: &Fields) -> Result<()> {
-    let client = page.client().await?;
-    let status = client.status().await?;
-    let mut dirs = fields.suffixes(DISK_PREFIX);
-    if dirs.is_empty() {
+    if chosen(fields).is_empty() {
         return Err(PageError::invalid("Choose at least one disk, or skip this step."));
     }
+    add_chosen(&page.client().await?, fields, |old| fields.is_checked(&replace_checkbox(old))).await
+}
+
+/// Returns the mount points of the disks whose [`choice`] is checked.
+pub fn chosen(fields: &Fields) -> Vec<String> {
+    fields.suffixes(DISK_PREFIX)
+}
+
+/// Adds those disks to the client's node. If it has a single volume that `is_replaced`, they take its place.
+pub async fn add_chosen(
+    client: &Client,
+    fields: &Fields,
+    is_replaced: impl Fn(&v1::VolumeStatus) -> bool,
+) -> Result<()> {
+    let status = client.status().await?;
+    let mut dirs = chosen(fields);
     // The replacement comes first, because this step offers it only while the node has a single volume.
     if let [old] = own_volumes(&status)[..]
-        && fields.is_checked(&replace_checkbox(old))
+        && is_replaced(old)
+        && !dirs.is_empty()
     {
         let (node, volume, dir) = (status.answered_by, old.volume.clone(), dirs.remove(0));
         client.replace_volume(v1::ReplaceVolumeRequest { node, volume, dir, ..Default::default() }).await?;
@@ -55,7 +70,7 @@ fn replace_checkbox(volume: &v1::VolumeStatus) -> String {
     format!("replace.{}", volume.volume)
 }
 
-fn own_volumes(status: &v1::ClusterStatus) -> Vec<&v1::VolumeStatus> {
+pub fn own_volumes(status: &v1::ClusterStatus) -> Vec<&v1::VolumeStatus> {
     let volumes = status.member(status.answered_by).into_iter().flat_map(|node| &node.volumes);
     volumes.filter(|volume| !volume.retiring).collect()
 }
@@ -85,7 +100,7 @@ async fn render(page: &Page, step: Step, fields: &Fields) -> PageResult {
     Ok(step.render(page, fields, body))
 }
 
-fn choice(fields: &Fields, disk: &v1::UnusedDisk) -> Markup {
+pub fn choice(fields: &Fields, disk: &v1::UnusedDisk) -> Markup {
     let label = format!("{} ({}, {})", disk.dir, disk.device, format::bytes(disk.capacity_bytes));
     if disk.problem.is_empty() {
         fields.checkbox(&format!("{DISK_PREFIX}{}", disk.dir), &label)

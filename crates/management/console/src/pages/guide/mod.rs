@@ -3,7 +3,7 @@
 //! The guide keeps no state: each step shows what the cluster has, so it can be skipped, repeated, or done on another page.
 
 mod backup;
-mod disks;
+pub mod disks;
 mod email;
 mod sharing;
 
@@ -20,7 +20,7 @@ use crate::{App, Page, PageResult, Result, ui};
 
 /// A page of the guide.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Step {
+pub struct Step {
     path: &'static str,
     title: &'static str,
 }

@@ -11,6 +11,8 @@ use crate::pages::{access, exports};
 use crate::{Page, PageError, PageResult, Result};
 
 const ROWS: usize = 4;
+/// The control for a floating address that does not exist yet.
+const NEW_ADDRESS: &str = "new_address";
 /// The most accounts that the step lists by name.
 const NAMES_MAX: u32 = 50;
 
@@ -49,7 +51,12 @@ async fn create_people(page: &Page, fields: &Fields) -> Result<String> {
         let message = format!("`{name}` is your account for this console. Choose another name for files.");
         return Err(at_name(PageError::invalid(message), index));
     }
-    let problems = page.client().await?.import_accounts(v1::ImportAccountsRequest { accounts }).await?.problems;
+    let problems = page
+        .client()
+        .await?
+        .import_accounts(v1::ImportAccountsRequest { accounts, validate_only: false })
+        .await?
+        .problems;
     let Some(problem) = problems.first() else { return Ok(names.join(", ")) };
     let name = names.get(problem.index as usize).map_or("", String::as_str);
     let message = format!("User name `{name}`: {}. No account was created.", problem.message);
@@ -85,10 +92,23 @@ pub async fn show_share(page: Page) -> PageResult {
 
 pub async fn submit_share(page: Page, Form(fields): Form<Fields>) -> PageResult {
     ensure_snapshots(&page).await?;
-    match Box::pin(exports::create_share(&page, &fields)).await {
+    match Box::pin(create_share(&page, &fields)).await {
         Ok(export) => Ok(page.redirect(SHARE.next(), format!("Created share {}.", export.name))),
         Err(error) => render_share(&page, &fields.rejected(error)).await,
     }
+}
+
+/// Creates the share, at the floating address that the form asks for, if it does.
+async fn create_share(page: &Page, fields: &Fields) -> Result<v1::Export> {
+    let Some(address) = fields.optional(NEW_ADDRESS) else { return exports::create_share(page, fields).await };
+    let client = page.client().await?;
+    let ip = |address: &str| address.split('/').next().unwrap_or_default().to_owned();
+    // An earlier submission may have got this far.
+    if client.floating_addresses().await?.iter().all(|existing| ip(&existing.address) != ip(&address)) {
+        let request = v1::CreateAddressRequest { address: address.clone(), ..Default::default() };
+        client.create_address(request).await.map_err(|error| PageError::from(error).at(NEW_ADDRESS))?;
+    }
+    exports::create_share(page, &fields.with("address", &ip(&address))).await
 }
 
 /// Schedules snapshots unless the cluster has a schedule, so that a share has them even if the backup is skipped.
@@ -101,15 +121,24 @@ async fn ensure_snapshots(page: &Page) -> Result<()> {
 }
 
 async fn render_share(page: &Page, fields: &Fields) -> PageResult {
-    let bin_hint = "How long deleted files are kept, such as `30d`. If empty, there is none.";
+    let address_hint =
+        "An unused one in this server's network, outside the range of any DHCP server. If empty, the server's own.";
     let controls = html! {
         p { "A share is a folder that people open from Windows or macOS. Hourly snapshots keep the earlier versions of its files." }
-        div.fields { (fields.required("name", "Name", "")) (fields.input("recycle_bin", "Recycle bin", bin_hint)) }
+        div.fields { (fields.required("name", "Name", "")) (exports::recycle_bin_control(fields)) }
         h3 { "Who has access" }
         p.muted { "If you name nobody, every account may read and write." }
         (access::controls(fields, &[]))
         (access::suggestions(page).await?)
         (fields.hidden("address"))
+        @if fields.text("address") == exports::OWN_ADDRESS {
+            h3 { "Address of the shares" }
+            p.muted {
+                "Give the shares an IP address of their own. It moves to another server when you add or replace servers, so people \
+                 keep their network drives. The server's own address fails with the server."
+            }
+            div.fields { (fields.input(NEW_ADDRESS, "IP address", address_hint)) }
+        }
     };
     Ok(SHARE.render(page, fields, SHARE.form(page, fields, "Create share", controls)))
 }

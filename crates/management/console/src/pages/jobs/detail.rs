@@ -51,8 +51,8 @@ fn problems(page: &Page, job: &Job) -> Markup {
 fn totals(job: &Job, seconds: f64) -> Markup {
     let totals = &job.totals;
     let inodes = match totals.lins_in_set {
-        0 => "files and directories".to_owned(),
-        all => format!("of {} files and directories", format::count(all)),
+        0 => "files and folders".to_owned(),
+        all => format!("of {} files and folders", format::count(all)),
     };
     let time = format!("{} {}", if job.is_finished() { "after" } else { "running for" }, duration(seconds));
     let objects = format!("in {}", format::plural(totals.objects, "object", "objects"));

@@ -10,6 +10,7 @@ use web::format;
 use wire::JobName;
 use wire::v1::{self, JobState, RestoreJob, RestorePhase, RollbackJob, restore_job};
 
+use crate::pages::browser::deletion;
 use crate::pages::browser::location::{Location, Source};
 use crate::ui::{self, Tone};
 use crate::{Page, PageError, PageResult, Result, problem};
@@ -50,8 +51,11 @@ pub async fn show(page: Page, name: &JobName) -> PageResult {
     let job = page.client().await?.job(name).await?;
     let restore: RestoreJob = job.unpack().unwrap_or_default();
     let rollback: RollbackJob = job.unpack().unwrap_or_default();
+    let undo = deletion::undo(&page, &job).await?;
     let body = html! {
-        (verdict(&page, &job, &restore))
+        (deletion::verdict(&job).unwrap_or_else(|| verdict(&page, &job, &restore)))
+        (undo)
+        (resumption(&page, &job, &restore))
         (recovery_notes(&page, &restore))
         (crate::pages::heal::outcome(&job))
         @for warning in &restore.warnings { (ui::alert(Tone::Warn, problem::note(&page, warning))) }
@@ -61,6 +65,22 @@ pub async fn show(page: Page, name: &JobName) -> PageResult {
         (rollback_notes(&page, &rollback))
     };
     Ok(page.render(&format!("Job {name}"), if job.has_ended() { body } else { ui::live("job", body) }))
+}
+
+/// Says how to continue a restore that has ended without all its files.
+fn resumption(page: &Page, job: &v1::Job, restore: &RestoreJob) -> Markup {
+    let is_restore = job.kind == JobName::SNAPSHOT_RESTORE || restored_path(restore).is_some();
+    let has_stopped = job.has_ended() && job.state() != JobState::Succeeded;
+    let destination = Location::parse(Source::Live, job.subject.as_bytes()).ok();
+    let Some(destination) = destination.filter(|_| is_restore && has_stopped && page.may("Restores/Start")) else {
+        return Markup::default();
+    };
+    let source = if job.kind == JobName::SNAPSHOT_RESTORE { "/snapshots" } else { "/backups" };
+    let text = html! {
+        "To resume, " a href=(source) { "start the same restore" } " to " (ui::name(&destination.path()))
+        " again. Choose to keep the files that exist, unless this one was to replace them."
+    };
+    ui::alert(Tone::Info, text)
 }
 
 fn problems(page: &Page, job: &v1::Job) -> Markup {
@@ -153,6 +173,8 @@ fn facts(job: &v1::Job, restore: &RestoreJob) -> Markup {
     if restore.scope.is_some() {
         facts.extend([("From", origin(restore)), ("Restored", counts(restore.restored))]);
     }
+    let undo = restore.changes.as_ref().map(|changes| &changes.undo_snapshot).filter(|name| !name.is_empty());
+    facts.extend(undo.map(|name| ("Earlier state", html! { "in the snapshot " a href="/snapshots" { (name) } })));
     facts.extend(job.start_time.map(|time| ("Started", ui::time(time.seconds))));
     facts.extend(job.end_time.map(|time| ("Ended", ui::time(time.seconds))));
     ui::facts(&facts)
@@ -223,7 +245,7 @@ fn counts(counts: Option<v1::RestoreCounts>) -> Markup {
         counts.unwrap_or_default();
     let counts = [
         (files, "file", "files"),
-        (directories, "directory", "directories"),
+        (directories, "folder", "folders"),
         (symlinks, "symbolic link", "symbolic links"),
         (special_files, "special file", "special files"),
         (hard_links, "hard link", "hard links"),

@@ -201,6 +201,7 @@ impl Editor {
         };
         let control = match field.control {
             Control::Text(placeholder) => input(placeholder, "text"),
+            Control::Presets(presets) => presets.around(input(presets.example, "text")),
             Control::Count => input("", "numeric"),
             // HTML parsers drop the first line break of a text area.
             Control::Lines(placeholder) => html! {

@@ -3,6 +3,8 @@
 use policy::{CHECKED, PolicyPatch, Setting};
 use types::PolicySpec;
 
+use crate::presets::Presets;
+
 /// A group of fields in the editor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Section {
@@ -20,6 +22,7 @@ pub enum Section {
 pub enum Control {
     Text(&'static str),
     Lines(&'static str),
+    Presets(Presets),
     Count,
     Checkbox,
     /// One selector for each rank of preference. The text has one site ID per line.
@@ -79,10 +82,9 @@ const fn field(section: Section, key: &'static str, label: &'static str, control
 /// All settings except the name, which cannot change, and whether the policy is paused.
 pub static FIELDS: &[Field] = &[
     field(Section::Data, "paths", "Paths", Control::Lines("/home"))
-        .hint("Directories or files in the cluster, one per line."),
+        .hint("Folders or files in the cluster, one per line."),
     field(Section::Data, "site", "Site", Control::Sites).hint("Where the backups are stored, in order of preference."),
-    field(Section::Schedule, "schedule", "Schedule", Control::Text("on demand"))
-        .hint("Such as `30 2 * * *`, `@daily` or `@every 15m`."),
+    field(Section::Schedule, "schedule", "Schedule", Control::Presets(Presets::schedules("On demand"))),
     field(Section::Schedule, "timezone", "Time zone", Control::Text("UTC"))
         .hint("Such as Europe/Berlin. Also applies to retention."),
     field(Section::Retention, "keep_last", "Keep last", Control::Count),
@@ -91,15 +93,14 @@ pub static FIELDS: &[Field] = &[
     field(Section::Retention, "keep_weekly", "Keep weekly", Control::Count),
     field(Section::Retention, "keep_monthly", "Keep monthly", Control::Count),
     field(Section::Retention, "keep_yearly", "Keep yearly", Control::Count),
-    field(Section::Retention, "keep_within", "Keep within", Control::Text("no minimum")).hint(
-        "Nobody can delete a younger backup, such as 3d. A lower value takes effect once the old one has passed.",
-    ),
+    field(Section::Retention, "keep_within", "Keep within", Control::Presets(Presets::periods("No minimum")))
+        .hint("Nobody can delete a younger backup. A lower value takes effect once the old one has passed."),
     field(Section::Exclusions, "exclude", "Exclude", Control::Lines("*.tmp"))
         .hint("Patterns in gitignore syntax, one per line."),
     field(Section::Exclusions, "exclude_larger_than", "Exclude files larger than", Control::Text("no limit"))
         .hint("Such as 2GiB."),
     field(Section::Exclusions, "exclude_caches", "Exclude caches", Control::Checkbox)
-        .hint("directories with a CACHEDIR.TAG"),
+        .hint("folders with a CACHEDIR.TAG"),
     field(Section::Copies, "copies", "Copies", Control::Count)
         .hint("By default, one at each site. The remaining sites take over from those that fail."),
     field(Section::Copies, "distinct_organization", "Distinct organizations", Control::Checkbox)
@@ -110,12 +111,17 @@ pub static FIELDS: &[Field] = &[
         .hint("The upload rate of all nodes combined, such as 10MiB/s."),
     field(Section::Transfer, "compression_level", "Compression level", Control::Text("as stored"))
         .hint("From 1 to 19. Compresses data again, which saves space at the site and costs CPU time."),
-    field(Section::Transfer, "continuous", "Send changes every", Control::Text("off"))
-        .hint("Protects changes between backups, such as 5s."),
-    field(Section::Transfer, "keep_journal", "Keep changes for", Control::Text("1d"))
-        .hint("How far before the newest backup they are kept, such as 7d."),
-    field(Section::Tiering, "tier_after", "Tier after", Control::Text("never"))
-        .hint("Frees the local replicas of backed-up data that was not accessed for this long, such as 90d."),
+    field(Section::Transfer, "continuous", "Send changes every", Control::Presets(Presets::intervals("Off")))
+        .hint("Protects changes between backups."),
+    field(
+        Section::Transfer,
+        "keep_journal",
+        "Keep changes for",
+        Control::Presets(Presets::periods("The default of a day")),
+    )
+    .hint("How far before the newest backup they are kept."),
+    field(Section::Tiering, "tier_after", "Tier after", Control::Presets(Presets::periods("Never")))
+        .hint("Frees the local replicas of backed-up data that was not accessed for this long."),
     field(Section::Tiering, "tier_watermark", "Tier above", Control::Text("never"))
         .hint("Frees them while the cluster is fuller than this, such as 80%."),
 ];

@@ -158,7 +158,9 @@ fn settings(inventory: &Inventory, spec: &PolicySpec) -> Markup {
             },
             _ if field.key == "schedule" => ui::schedule(&spec.schedule),
             Control::Checkbox => html! { (text) },
-            Control::Text(_) | Control::Lines(_) | Control::Count => html! { div.mono { (lines(&text, 20)) } },
+            Control::Text(_) | Control::Lines(_) | Control::Presets(_) | Control::Count => {
+                html! { div.mono { (lines(&text, 20)) } }
+            }
         };
         (field.label, value)
     });

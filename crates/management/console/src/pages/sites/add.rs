@@ -4,11 +4,11 @@ use axum::extract::Form;
 use maud::{Markup, html};
 use repo::{NewSite, RecoveryKit};
 use runtime::{Seed, blocking};
-use site::{Location, Provider};
+use site::Provider;
 use types::{ClusterId, Site, SiteCredentials, SiteIdentity, SiteSettings};
 use wire::v1;
 
-use super::kit;
+use super::{bucket, kit};
 use crate::form::{Fields, Frame};
 use crate::{Page, PageError, PageResult, Result, ui};
 
@@ -32,15 +32,11 @@ pub async fn submit(page: &Page, fields: &Fields) -> Result<Added> {
     // The API would refuse too, but only after the costly derivation of a key.
     page.require(ADD_SITE.method, "Only an admin can add a site.")?;
     page.require_confidential()?;
-    let location: Location = fields.text("url").parse().map_err(|error| PageError::invalid(error).at("url"))?;
+    let (location, settings) = bucket::parse(fields)?;
     let settings = SiteSettings {
-        endpoint: fields.optional("endpoint"),
-        region: fields.optional("region"),
-        account: fields.optional("account"),
-        allow_http: fields.is_checked("allow_http"),
         bandwidth_limit: fields.optional("bandwidth_limit"),
         bandwidth_timezone: fields.optional("bandwidth_timezone"),
-        ..SiteSettings::default()
+        ..settings
     };
     site::settings::validate(&location, &settings).map_err(|error| PageError::refused(error.explain()))?;
     let credentials = SiteCredentials { identity: identity(location.provider(), fields)?, proxy_login: None };
@@ -105,23 +101,13 @@ pub fn card(page: &Page, fields: &Fields) -> Markup {
 
 /// Returns the controls for everything about a new site but its name.
 pub fn controls(fields: &Fields) -> Markup {
-    let url_hint =
-        "`s3://bucket/prefix`, `az://container/prefix`, `gs://bucket/prefix`, or `file:///path` on every node.";
-    let endpoint_hint = "For S3 from another provider than Amazon, such as `https://s3.example.com`.";
     let passphrase_hint =
         format!("At least {} characters. It opens the backups, as the kit does.", repo::PASSPHRASE_LENGTH_MIN);
     html! {
-        div.fields {
-            (fields.required("url", "Bucket", url_hint))
-            (fields.input("endpoint", "Endpoint", endpoint_hint))
-            (fields.input("region", "Region", "Only for S3. If empty, `us-east-1`."))
-        }
-        (identity_controls(fields))
+        (bucket::controls(fields))
         div.fields { (fields.secret_twice("passphrase", "Passphrase", &passphrase_hint)) }
         details.more open[fields.is_rejected()] {
-            summary { "More options: Azure, plain HTTP, bandwidth" }
-            div.fields { (fields.input("account", "Storage account", "Only for Azure.")) }
-            (fields.checkbox("allow_http", "Allow an http:// endpoint"))
+            summary { "More options: bandwidth" }
             (bandwidth_controls(fields))
             p.muted {
                 "This node generates the key that decrypts the backups. It sees that key and the passphrase while it handles \

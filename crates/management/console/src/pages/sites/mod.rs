@@ -1,6 +1,7 @@
 //! The list of backup sites, and the forms that add one.
 
 pub mod add;
+mod bucket;
 mod edit;
 pub mod kit;
 mod recover;

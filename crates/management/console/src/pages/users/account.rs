@@ -18,7 +18,7 @@ const CODE: &str = "code";
 const MEMBER_PREFIX: &str = "member.";
 const UPDATE: &str = "Accounts/UpdateAccount";
 
-fn url(name: &str) -> String {
+pub fn url(name: &str) -> String {
     format!("/users/accounts/{}", web::name::encode(name.as_bytes()))
 }
 
@@ -129,6 +129,7 @@ async fn render(page: &Page, name: String, submitted: &Fields) -> PageResult {
         } @else {
             (page.button(&format!("{action}/block"), "Block", Some(block_question.as_str())))
         }
+        a.button href={ (action) "/leave" } { "This person leaves" }
         @if !account.from_domain { (page.button(&format!("{action}/delete"), "Delete", Some(question.as_str()))) }
     };
     let body = html! {

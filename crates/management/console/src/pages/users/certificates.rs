@@ -11,6 +11,7 @@ use wire::{Numbered as _, v1};
 
 use crate::form::{Fields, Frame};
 use crate::pages::names;
+use crate::presets::Presets;
 use crate::ui::{self, Tone};
 use crate::{Page, PageError, PageResult, Result};
 
@@ -240,7 +241,7 @@ fn controls(fields: &Fields, exports: &[v1::Export]) -> Markup {
         div.fields {
             (fields.required("name", "Name", "A client with the name of an existing user runs as that user."))
             (fields.select("role", "Role", "", &ROLES))
-            (fields.input("valid_for", "Account ends after", "Such as `14d`. If empty, it lasts until it is revoked."))
+            (fields.preset("valid_for", "Account ends after", "", &Presets::periods("It lasts until it is revoked")))
         }
         (client_controls(fields, exports))
         p.muted { "This node generates the user's key for the download, and neither stores nor logs it." }
@@ -251,7 +252,7 @@ fn controls(fields: &Fields, exports: &[v1::Export]) -> Markup {
 fn row(page: &Page, user: &v1::User) -> Markup {
     let has_passed = |time: Option<v1::Timestamp>| time.is_some_and(|time| time.seconds <= page.now());
     let action = url(&user.name);
-    let question = format!("Revoke {} for good? Its mounts, console sessions and share links end at once.", user.name);
+    let question = format!("Revoke {} for good? Its mounts, console sessions and links end at once.", user.name);
     html! {
         tr {
             td { a href=(action) { (ui::name(user.name.as_bytes())) } }

@@ -56,10 +56,14 @@ pub async fn leave(page: Page) -> PageResult {
 
 async fn render(page: &Page, fields: &Fields) -> PageResult {
     let domain = page.client().await?.smb_domain(v1::GetDomainRequest {}).await?;
+    let mut realms = None;
+    if page.may(JOIN.method) && !matches!(page.caller(), Caller::Local { .. }) {
+        realms = Some(page.api().smb().list_realms(v1::ListRealmsRequest {}).await?.into_inner().realms);
+    }
     let body = html! {
         @if domain.realm.is_empty() {
             (ui::empty("No domain", "In an Active Directory domain, its users and groups work like local ones."))
-            (join_card(page, fields))
+            (join_card(page, fields, realms.as_deref()))
         } @else {
             (fields.error(page))
             (membership(page, &domain))
@@ -86,27 +90,34 @@ fn membership(page: &Page, domain: &v1::SmbDomain) -> Markup {
     ui::card(&domain.realm, body)
 }
 
-/// The API accepts a join only from a node's own socket.
-fn join_card(page: &Page, fields: &Fields) -> Markup {
-    if page.may(JOIN.method) && !matches!(page.caller(), Caller::Local { .. }) {
-        let ways = ui::open_shell(html! {
-            p { "Run this on a node, and open this page through the link that it prints:" }
-            (ui::command("sudo holdfast console --socket /run/holdfast/holdfastd.sock"))
-            p { "Or join there with " code { "holdfast smb join" } ", through the same socket." }
-        });
-        return ui::card(JOIN.title, html! { (fields.error(page)) p { "Joining needs access to a node." } (ways) });
+/// `realms` are the domains that the user may join, or `None` for a user of the node's own socket, who may join any.
+fn join_card(page: &Page, fields: &Fields, realms: Option<&[String]>) -> Markup {
+    let others = ui::shell(html! {
+        p { "For another domain, or to name a controller, run this on a node, and open the link that it prints:" }
+        (ui::command("sudo holdfast console --socket /run/holdfast/holdfastd.sock"))
+    });
+    if realms.is_some_and(<[_]>::is_empty) {
+        let reason = "This server has no DNS search domain. Give it that of your Active Directory, and a controller as its DNS \
+                      server, such as through DHCP. The server trusts the domain that it joins, so its own settings must name it.";
+        return ui::card(JOIN.title, html! { (fields.error(page)) p { (reason) } (others) });
     }
     let controls = html! {
         div.fields {
-            (fields.required("realm", "Domain", "Such as `ad.example.org`."))
+            @if let Some(realms) = realms {
+                @let choices = Vec::from_iter(realms.iter().map(|realm| (realm.as_str(), realm.as_str())));
+                (fields.select("realm", "Domain", "One that the server's own settings name. DNS locates its controller.", &choices))
+            } @else {
+                (fields.required("realm", "Domain", "Such as `ad.example.org`."))
+                (fields.input("server", "Controller", "If empty, DNS locates one."))
+            }
             (fields.required("computer", "Computer name", "The cluster's name in the domain, such as `nas`."))
-            (fields.input("server", "Controller", "If empty, DNS locates one."))
         }
         div.fields {
             (fields.required("user", "User", "An account that may add computers."))
             (fields.secret("password", "Password", "It is not stored."))
         }
         (fields.risky_checkbox("replace_domain", "Replace an earlier domain, although the new one's users get the same IDs", "They can then open the files of the former users."))
+        @if realms.is_some() { (others) }
     };
     fields.confidential_card(page, &JOIN, controls)
 }

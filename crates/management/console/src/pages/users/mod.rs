@@ -5,6 +5,7 @@ mod certificates;
 mod domain;
 mod groups;
 pub(crate) mod import;
+mod leaver;
 
 use axum::Router;
 use axum::extract::Form;
@@ -39,6 +40,8 @@ pub fn routes() -> Router<App> {
         .route("/users/accounts/{name}/block", post(|page, name| account::set_blocked(page, name, true)))
         .route("/users/accounts/{name}/unblock", post(|page, name| account::set_blocked(page, name, false)))
         .route("/users/accounts/{name}/delete", post(account::delete))
+        .route("/users/accounts/{name}/leave", get(leaver::show).post(leaver::submit))
+        .route(import::CONFIRM_PATH, post(import::confirm))
         .route(SIGN_IN.action, get(show_sign_in).post(set_sign_in))
         .route(groups::PATH, get(groups::list).post(groups::create))
         .route("/users/groups/{name}", get(groups::show).post(groups::change_member))

@@ -47,6 +47,9 @@ pub struct Arguments {
     /// Allow a non-empty target: keep identical files and replace those that differ
     #[arg(long)]
     overwrite: bool,
+    /// With --to-cluster, allow the target to exist, and add only what it lacks; this continues a restore that has stopped
+    #[arg(long, requires = "to_cluster", conflicts_with = "overwrite")]
+    skip_existing: bool,
     /// Restore the files that an unfinished backup has uploaded completely
     #[arg(long, conflicts_with_all = ["to_cluster", "rebuild_tables"])]
     partial: bool,
@@ -87,6 +90,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
             path: arguments.path.as_deref().map_or(b"/".as_slice(), OsStrExt::as_bytes).to_vec().into(),
             destination: arguments.target.as_os_str().as_bytes().to_vec().into(),
             overwrite: arguments.overwrite,
+            skip_existing: arguments.skip_existing,
             dry_run: arguments.dry_run,
             restore_permissions: arguments.restore_permissions,
             ..Default::default()

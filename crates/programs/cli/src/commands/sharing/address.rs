@@ -32,6 +32,9 @@ pub enum Command {
         /// Network interface to prefer on a node that has several in that subnet
         #[arg(long, value_name = "NAME")]
         interface: Option<String>,
+        /// Move the SMB shares that a node serves on its own addresses to this one
+        #[arg(long)]
+        take_shares: bool,
     },
     /// Change an address, or move SMB shares to it; their clients must reconnect
     #[command(group = ArgGroup::new("changes").required(true).multiple(true), after_help = examples(&[
@@ -72,10 +75,15 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
     let client = invocation.connect().await?;
     let output = &mut invocation.output;
     match command {
-        Command::Create { address, interface } => {
+        Command::Create { address, interface, take_shares } => {
             let interface = interface.unwrap_or_default();
             let request = v1::CreateAddressRequest { address, interface, validate_only: false };
-            report("Created", &client.create_address(request).await?, output)
+            let mut created = client.create_address(request).await?;
+            if take_shares {
+                let request = v1::UpdateAddressRequest { address: created.address, take_shares, ..Default::default() };
+                created = client.update_address(request).await?;
+            }
+            report("Created", &created, output)
         }
         Command::Update { address, to, interface, take_shares } => {
             let (new_address, interface) = (to.unwrap_or_default(), interface.unwrap_or_default());

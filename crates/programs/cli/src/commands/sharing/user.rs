@@ -89,7 +89,7 @@ pub enum Command {
         /// The new setting [default: show the current one]
         setting: Option<Switch>,
     },
-    /// Block a user from all files, from its role and from the console, and end its connections and share links at once
+    /// Block a user from all files, from its role and from the console, and end its connections and links at once
     ///
     /// The account, its password and its files are kept. The last admin cannot be blocked. To block a host, see `holdfast
     /// export update --block`.
@@ -112,7 +112,7 @@ pub enum Command {
         /// User name
         name: String,
     },
-    /// Revoke all certificates of a user, and end its connections, locks, join tokens, console logins and share links
+    /// Revoke all certificates of a user, and end its connections, locks, join tokens, console logins and links
     ///
     /// An admin may have kept the keys of the users that it created or renewed, and of the nodes that joined with its
     /// tokens, and the passwords that it set. Those are listed.

@@ -2,12 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use client::{Parts, Session, metadata_changes};
+use client::{Inheritance, Parts, Session, metadata_changes};
 use types::{AttributeChanges, Change, Create, ErrorKind, FileKind, Lin, Name, NewInode, Outcome};
 
 use super::tally::Tally;
 use crate::Result;
-use crate::transfer::Inheritance;
 
 /// A directory that exists in the cluster and has yet to be filled.
 pub struct Directory {

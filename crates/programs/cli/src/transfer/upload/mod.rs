@@ -15,7 +15,7 @@ use std::mem;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use client::{CHANGES_MAX, ChangeResult, ClientError, Pending, Session, SmallFile};
+use client::{CHANGES_MAX, ChangeResult, ClientError, Inheritance, Pending, Session, SmallFile};
 use runtime::Tasks;
 use types::{AttributeChanges, Attributes, Create, ErrorKind, FileKind, Lin, Name, Outcome};
 
@@ -26,7 +26,6 @@ pub use self::tally::Report;
 use self::tally::Tally;
 use super::local::scan::{Scanned, ScannedEntry, SeenFiles, scan};
 use super::local::source::{self, Body, FileId, LocalInode, Pieces, Stamp};
-use crate::transfer::Inheritance;
 use crate::ui::Progress;
 use crate::{CliError, Result};
 

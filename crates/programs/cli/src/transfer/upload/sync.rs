@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use client::{CHANGES_MAX, Client, ClientError, Inode, Parts, metadata_changes, printable};
+use client::{CHANGES_MAX, Client, ClientError, Inheritance, Inode, Parts, metadata_changes, printable};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::json;
 use types::{AttributeChanges, Change, Content, ErrorKind, FileKind, Lin, Name, NewInode, Removal};
@@ -21,7 +21,7 @@ use super::directories::{self, Directory, NewDirectory, is_unprivileged, times_o
 use super::{InFlight, Report, Upload, WINDOW};
 use crate::transfer::local::scan::{Scanned, ScannedEntry, scan};
 use crate::transfer::local::source::{self, Body, LocalInode};
-use crate::transfer::{Inheritance, Remover, Settings};
+use crate::transfer::{Remover, Settings};
 use crate::ui::{Output, text};
 use crate::{CliError, Result};
 

@@ -11,7 +11,7 @@ use crate::rpc::{AdminService, principal};
 impl AdminService {
     fn link_request<T>(&self, request: Request<T>) -> Result<(Links, Actor, T), Status> {
         let actor = Actor::new(principal(&request)?, request.extensions().get::<Caller>());
-        Ok((self.daemon.member()?.links(), actor, request.into_inner()))
+        Ok((self.daemon.share_links()?, actor, request.into_inner()))
     }
 }
 
@@ -38,6 +38,15 @@ impl v1::shares_server::Shares for AdminService {
         Ok(Response::new(links.revoke(actor, request).await?))
     }
 
+    async fn get_listener(&self, _: Request<v1::GetLinkListenerRequest>) -> RpcResult<v1::LinkListener> {
+        Ok(Response::new(self.daemon.describe_link_listener().await?))
+    }
+
+    async fn set_listener(&self, request: Request<v1::SetLinkListenerRequest>) -> RpcResult<v1::LinkListener> {
+        Box::pin(self.daemon.switch_links(principal(&request)?, request.get_ref().port)).await?;
+        Ok(Response::new(self.daemon.describe_link_listener().await?))
+    }
+
     async fn offer_slot(&self, request: Request<v1::OfferSlotRequest>) -> RpcResult<v1::Slot> {
         let (links, actor, request) = self.link_request(request)?;
         Ok(Response::new(links.offer_slot(actor, request).await?))
@@ -49,7 +58,7 @@ impl v1::shares_server::Shares for AdminService {
     }
 
     async fn list_slots(&self, request: Request<v1::ListSlotsRequest>) -> RpcResult<v1::ListSlotsResponse> {
-        let links = self.daemon.member()?.links();
+        let links = self.daemon.share_links()?;
         let page = Page::new(request.get_ref().page_size, &request.get_ref().page_token)?;
         Ok(Response::new(links.list_slots(page).await?))
     }

@@ -125,7 +125,7 @@ fn backup(job: v1::BackupJob) -> v1::BackupJob {
 fn restore(report: v1::RestoreJob) -> v1::RestoreJob {
     let redact_scope = |scope| match scope {
         v1::restore_job::Scope::Path(request) => v1::restore_job::Scope::Path(rebuild!(request => RestorePath {
-            backup, interval, overwrite, dry_run, restore_permissions; path: blank, destination: blank
+            backup, interval, overwrite, skip_existing, dry_run, restore_permissions; path: blank, destination: blank
         })),
         cluster @ v1::restore_job::Scope::Cluster(_) => cluster,
     };

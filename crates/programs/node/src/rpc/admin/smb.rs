@@ -1,10 +1,8 @@
 //! The `Smb` service: the membership of an Active Directory domain.
 
 use tonic::{Request, Response};
-use types::ErrorKind;
-use types::problem::Remedy;
 use wire::v1::smb_server::Smb;
-use wire::{ErrorCode, Failure, RpcResult, v1};
+use wire::{RpcResult, v1};
 
 use crate::rpc::{AdminService, principal};
 
@@ -12,12 +10,9 @@ use crate::rpc::{AdminService, principal};
 impl Smb for AdminService {
     async fn join_domain(&self, request: Request<v1::JoinDomainRequest>) -> RpcResult<v1::SmbDomain> {
         self.reject_in_test().await?;
-        // Samba, which runs as root, would connect to any host that the caller names, and trust it.
-        if self.daemon.config.confinement.of_caller(&request).is_some() {
-            let message = "a remote admin may not join a domain";
-            return Err(Failure::new(ErrorKind::Denied, ErrorCode::Confined, message)
-                .remedy(Remedy::use_node_socket())
-                .into());
+        if let Some(confinement) = self.daemon.config.confinement.of_caller(&request) {
+            let v1::JoinDomainRequest { realm, server, .. } = request.get_ref();
+            confinement.check_domain(&self.daemon.platform.files, realm, server).await?;
         }
         let principal = principal(&request)?;
         let member = std::sync::Arc::clone(self.daemon.member()?);
@@ -25,6 +20,11 @@ impl Smb for AdminService {
         // The domain has the machine account before the cluster records the join.
         let work = Box::pin(async move { member.smb.join(principal, request).await });
         Ok(Response::new(self.daemon.member()?.audit.detached("join domain", work).await??))
+    }
+
+    async fn list_realms(&self, _: Request<v1::ListRealmsRequest>) -> RpcResult<v1::ListRealmsResponse> {
+        let realms = self.daemon.config.confinement.realms(&self.daemon.platform.files).await;
+        Ok(Response::new(v1::ListRealmsResponse { realms }))
     }
 
     async fn get_domain(&self, _: Request<v1::GetDomainRequest>) -> RpcResult<v1::SmbDomain> {

@@ -144,9 +144,28 @@ pub async fn wait(name: &JobName, client: &Client, output: &mut Output) -> Resul
         fs::print_defragmented(&job, &report, output)
     } else if let Some(report) = job.unpack() {
         rollback::print(&job, &report, output)
+    } else if let Some(report) = job.unpack() {
+        print_deleted(&job, &report, output)
     } else {
         show(&job, client, output).await
     }
+}
+
+fn print_deleted(job: &v1::Job, report: &v1::TreeDeletion, output: &mut Output) -> Result<()> {
+    let v1::TreeDeletion { snapshot, removed, left, .. } = report;
+    let kept = if snapshot.is_empty() { String::new() } else { format!("; snapshot {snapshot} keeps them for a week") };
+    let line = format!("removed {removed} names at {}{kept}", job.subject);
+    output.result(
+        line,
+        &serde_json::json!({ "job": job.name, "snapshot": snapshot, "removed": removed, "left": left }),
+    )?;
+    if *left == 0 {
+        return Ok(());
+    }
+    Err(CliError::usage(format!(
+        "{} still has {left} entries that are newer than the deletion, or exported",
+        job.subject
+    )))
 }
 
 /// Shows the progress of a job until it has ended, and returns it.

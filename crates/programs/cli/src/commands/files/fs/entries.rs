@@ -6,14 +6,14 @@ use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
 use clap::Args;
-use client::{ClientError, FilePath, LastLink, Session};
+use client::{ClientError, FilePath, Inheritance, LastLink, Session};
 use runtime::blocking;
 use serde_json::json;
 use types::{Change, Create, ErrorKind, FileKind, Name, NewInode, Removal, Rename, RenameMode};
 
 use super::destination::{Destination, Location};
 use super::{At, for_each_path, new_inode, new_inode_in, path};
-use crate::transfer::{Inheritance, Remover, Settings};
+use crate::transfer::{Remover, Settings};
 use crate::ui::confirmation::is_attended;
 use crate::ui::text;
 use crate::{CliError, Invocation, Result};

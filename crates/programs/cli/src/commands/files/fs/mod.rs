@@ -18,13 +18,12 @@ use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
 use clap::{Args, Subcommand};
-use client::{Client, ClientError, FilePath, LastLink, Session};
+use client::{Client, ClientError, FilePath, Inheritance, LastLink, Session};
 use types::{FileKind, Lin, NewInode, SnapshotId, SnapshotState};
 
 pub use self::defragment::print_defragmented;
 pub use self::tier::print_moved;
 use crate::commands::examples;
-use crate::transfer::Inheritance;
 use crate::ui::{Format, notify_of};
 use crate::{CliError, Invocation, Result};
 

@@ -6,15 +6,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
-use client::{ClientError, FilePath, LastLink, Session};
+use client::{ClientError, FilePath, Inheritance, LastLink, Session};
 use serde_json::{Value, json};
 use types::{Attributes, Change, Create, ErrorKind, FileKind, Lin};
 
 use super::destination::{Destination, Location};
 use super::{new_inode_in, path, try_each_path};
-use crate::transfer::{
-    Inheritance, Report, Settings, SyncOptions, SyncReport, TreeSync, Upload, read_stream, write_stream,
-};
+use crate::transfer::{Report, Settings, SyncOptions, SyncReport, TreeSync, Upload, read_stream, write_stream};
 use crate::ui::{Output, Progress, summary, text};
 use crate::{CliError, Invocation, Result};
 

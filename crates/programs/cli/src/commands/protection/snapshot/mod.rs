@@ -209,22 +209,29 @@ pub struct RestoreArguments {
     name: String,
     /// File or directory in the snapshot
     path: OsString,
-    /// Restore as this path, which must not exist [default: the original path]
+    /// Restore as this path [default: the original path]
     #[arg(long, value_name = "PATH")]
     to: Option<OsString>,
+    /// Allow the destination to exist, and replace the files that differ, after a snapshot; newer files stay
+    #[arg(long)]
+    overwrite: bool,
+    /// Allow the destination to exist, and add only what it lacks; this continues a restore that has stopped
+    #[arg(long, conflicts_with = "overwrite")]
+    skip_existing: bool,
     /// Return as soon as the job has started
     #[arg(long)]
     detach: bool,
 }
 
 async fn restore(arguments: RestoreArguments, invocation: &mut Invocation) -> Result<()> {
-    let RestoreArguments { name, path, to, detach } = arguments;
+    let RestoreArguments { name, path, to, overwrite, skip_existing, detach } = arguments;
+    let existing = client::ExistingFiles::of(overwrite, skip_existing);
     let parse = |path: &OsStr| FilePath::new(path.as_bytes().to_vec());
     let source = parse(&path)?;
     let destination = parse(to.as_ref().unwrap_or(&path))?;
     let client = invocation.connect().await?;
     let snapshot = client.get_snapshot(&name).await?.id;
-    let started = Box::pin(client.start_snapshot_restore(snapshot, &source, &destination)).await?;
+    let started = Box::pin(client.start_snapshot_restore(snapshot, &source, &destination, existing)).await?;
     Box::pin(job::follow(&started, detach, &client, &mut invocation.output)).await
 }
 

@@ -119,8 +119,12 @@ pub fn describe(changes: &InPlaceChanges, action: &str, done: &str) -> String {
         lines.push(format!("dry run: would {action}: {counts}"));
         return lines.join("\n");
     }
-    undo_advice(changes)
-        .map_or_else(|| format!("no need to {action}: nothing differs"), |undo| format!("{done}: {counts}\n{undo}"))
+    match undo_advice(changes) {
+        Some(undo) => format!("{done}: {counts}\n{undo}"),
+        // A restore that only adds takes no snapshot.
+        None if *added > 0 => format!("{done}: {counts}"),
+        None => format!("no need to {action}: nothing differs"),
+    }
 }
 
 /// Says how to undo a restore in place, if it has changed anything.

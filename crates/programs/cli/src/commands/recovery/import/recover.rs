@@ -44,7 +44,7 @@ pub struct Recover {
     /// Rehearse: never write to the repository, and leave it with its owner
     #[arg(long)]
     no_adopt: bool,
-    /// After a compromise: reject all certificates of the lost cluster, turn NFS off, and leave out its share links and notifications
+    /// After a compromise: reject all certificates of the lost cluster, turn NFS off, and leave out its links and notifications
     #[arg(long)]
     new_authority: bool,
     #[command(flatten)]

@@ -58,7 +58,7 @@ pub struct Promote {
     /// Become writable without contacting the followed site, if that is lost; `site adopt` takes it over later
     #[arg(long)]
     no_adopt: bool,
-    /// After a compromise: reject all certificates of the primary, turn NFS off, and leave out its passwords, share links and notifications
+    /// After a compromise: reject all certificates of the primary, turn NFS off, and leave out its passwords, links and notifications
     #[arg(long)]
     new_authority: bool,
     /// Fence the primary at the site of this recovery kit too, and adopt it; repeat it for each site

@@ -22,8 +22,8 @@ pub enum Command {
     /// Print a secret link to a read-only web page for a file or directory
     ///
     /// Anyone who has the link can download whatever you can read beneath the path: for an admin, every file,
-    /// whatever its permissions. The link is not stored, and cannot be shown again. At least one node needs a `[share]` table
-    /// in its configuration.
+    /// whatever its permissions. The link is not stored, and cannot be shown again. Links must have been turned on, by
+    /// `holdfast link serve` or by a `[share]` table in the configuration of a node.
     #[command(after_help = examples(&["holdfast link create /photos/2026 --expires 7d"]))]
     Create(Create),
     /// List links with their access figures
@@ -35,6 +35,16 @@ pub enum Command {
     /// Disable a link at once and for good, and cancel its bookings
     #[command(after_help = examples(&["holdfast link revoke 5f0c2a9be417"]))]
     Revoke(Link),
+    /// Serve links on all nodes, over HTTPS with the console's certificate
+    #[command(after_help = examples(&["holdfast link serve", "holdfast link serve --port 8443", "holdfast link serve --off"]))]
+    Serve {
+        /// TCP port
+        #[arg(long, default_value_t = 7403, value_parser = clap::value_parser!(u16).range(1024..))]
+        port: u16,
+        /// Stop serving links, except on nodes with a `[share]` table; they work again once they are served
+        #[arg(long, conflicts_with = "port")]
+        off: bool,
+    },
     /// Offer, list and book the spaces for sponsors on shared pages
     #[command(subcommand, after_help = examples(&["holdfast link slot list"]))]
     Slot(slot::Command),
@@ -78,6 +88,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
             return show(&share, &mut invocation.output);
         }
         Command::Revoke(link) => vec![invocation.connect().await?.revoke_share(link.into()).await?],
+        Command::Serve { port, off } => return switch(if off { 0 } else { port }, invocation).await,
         Command::Slot(command) => return Box::pin(slot::run(command, invocation)).await,
     };
     invocation.output.table(&HEADINGS, shares.iter().map(|share| (cells(share), value(share))))?;
@@ -86,6 +97,13 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<()> {
         invocation.output.summary(format!("\n{REMOVED}"), &Value::Null)?;
     }
     Ok(())
+}
+
+async fn switch(port: u16, invocation: &mut Invocation) -> Result<()> {
+    let request = v1::SetLinkListenerRequest { port: port.into() };
+    let v1::LinkListener { url, port, .. } = invocation.connect().await?.set_link_listener(request).await?;
+    let line = if port == 0 { "turned links off".to_owned() } else { format!("serving links at {url}") };
+    invocation.output.summary(line, &json!({ "port": port, "url": url }))
 }
 
 const REMOVED: &str = "removed: the link no longer works, because its file or directory was deleted or replaced.";
@@ -103,7 +121,7 @@ async fn create(Create { path, expires, export }: Create, invocation: &mut Invoc
     let lifetime = expires.map(wire::duration_message);
     // Only selects the advice. The server reports what is wrong with the path.
     let kind = client.resolve(&path, LastLink::Keep, None).await.ok().map(|attributes| attributes.kind);
-    let request = v1::CreateShareRequest { path: path.as_bytes().to_vec().into(), lifetime };
+    let request = v1::CreateShareRequest { path: path.as_bytes().to_vec().into(), lifetime, with_export_rights: false };
     let v1::CreateShareResponse { share, url } = client.create_share(request).await?;
     let share = share.unwrap_or_default();
     let output = &mut invocation.output;
@@ -116,7 +134,7 @@ async fn create(Create { path, expires, export }: Create, invocation: &mut Invoc
         let until = time(share.expires).unwrap_or_else(|| "it is revoked".to_owned());
         let path = printable(&share.path);
         let id = &share.id;
-        print_stderr(format_args!("Shared {path} as {id} until {until}. The link is shown only once:"));
+        print_stderr(format_args!("Published {path} as {id} until {until}. The link is shown only once:"));
     }
     output.result(&url, &text::merged(value(&share), json!({ "url": url })))
 }

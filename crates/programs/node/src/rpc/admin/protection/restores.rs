@@ -76,7 +76,8 @@ impl Restores for AdminService {
         let request = request.into_inner();
         let promoted = if request.dry_run {
             let read = |view: View| Ok::<_, ClusterError>([address::alerts(&view)?, smb::alerts(&view)?].concat());
-            let alerts = member.state.read(read).await?;
+            let mut alerts = member.state.read(read).await?;
+            alerts.retain(|alert| !alert.is(wire::AlertCode::SharesOnOneNode));
             Box::pin(imports.check_promotion(principal, request, alerts)).await
         } else {
             // Mounts may have buffered changes that belong in the snapshot of a test.

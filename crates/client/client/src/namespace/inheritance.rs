@@ -1,8 +1,9 @@
 //! What a new file takes from its directory. The cluster stores inodes as they are sent, so their creator applies it.
 
 use bytes::Bytes;
-use client::{Client, ClientError, Inode};
 use types::{Acl, FileKind, Lin, NewInode};
+
+use crate::{Client, ClientError, Inode, Parts};
 
 const SET_GID: u32 = 0o2000;
 
@@ -14,11 +15,13 @@ pub struct Inheritance {
 }
 
 impl Inheritance {
+    /// Reads what a directory passes on.
     pub async fn read(client: &Client, directory: Lin) -> Result<Self, ClientError> {
-        let parts = client::Parts { xattrs: true, content: false };
+        let parts = Parts { xattrs: true, content: false };
         Ok(Self::of(&client.describe(directory, parts, None).await?))
     }
 
+    /// Returns what a directory passes on. It must have been described with its extended attributes.
     pub fn of(Inode { attributes, xattrs, .. }: &Inode) -> Self {
         Self {
             default: xattrs.iter().find(|(name, _)| name == Acl::DEFAULT).map(|(_, value)| value.clone()),
@@ -26,6 +29,7 @@ impl Inheritance {
         }
     }
 
+    /// Returns whether the directory has a default ACL.
     pub const fn has_default_acl(&self) -> bool {
         self.default.is_some()
     }
@@ -36,6 +40,7 @@ impl Inheritance {
     }
 
     /// Gives a copy what it inherits, and returns what it passes on to its own entries.
+    #[expect(clippy::return_self_not_must_use, reason = "a file passes nothing on")]
     pub fn apply_to_copy(&self, source: &mut NewInode) -> Self {
         if !self.applies_to_copy(source) {
             return Self::default();
