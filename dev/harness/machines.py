@@ -32,10 +32,10 @@ def install_libraries(image, programs):
     run(["chroot", image, "ldconfig"])
 
 
-def prepare_image(work, packages, extras, hosts):
+def prepare_image(work, packages, extras, hosts, release):
     """Copies the base system, and fills apt's cache with what the machines will install without internet access."""
     image = work / "image"
-    run(["cp", "--archive", "--reflink=auto", base_system().resolve(), image])
+    run(["cp", "--archive", "--reflink=auto", base_system(release).resolve(), image])
     names = [f"/tmp/{Path(shutil.copy(package, image / 'tmp')).name}" for package in packages]
     shutil.copy("/etc/resolv.conf", image / "etc")
     apt = ["chroot", image, "apt-get", "--yes", "-o", "APT::Sandbox::User=root"]
@@ -100,9 +100,12 @@ class Machine:
         children = run(["ps", "-o", "pid=,comm=", "--pid", str(pid), "--ppid", str(pid)])
         return next(iter(re.findall(r"(\d+) systemd$", children, re.MULTILINE)), None)
 
-    def power_off(self):
+    def power_off(self, is_clean=True):
         if self.container:
-            self.container.send_signal(signal.SIGTERM)
+            if is_clean:
+                self.container.send_signal(signal.SIGTERM)
+            else:
+                os.kill(int(self.init), signal.SIGKILL)
             self.container.wait()
             # The kernel removes the interfaces of a network namespace only some time after its last process.
             subprocess.run(["ip", "link", "delete", f"to-{self.name}"], capture_output=True)
@@ -132,18 +135,18 @@ class Machine:
         wait_until(lambda: self.attempt(script).returncode == 0, f"`{script}` on {self.name}", interval=0.5)
 
 
-def prepare(cleanup, directory, patterns, extras=(), hosts=None):
+def prepare(cleanup, directory, patterns, extras=(), hosts=None, release=None):
     """Returns a work directory with an image, and moves this process onto the machines' network.
 
     The image has in /tmp the packages of `directory` that match `patterns`; scripts/package builds them if that is None. The
-    machines can also install the Debian packages `extras`, and resolve the names in `hosts`.
+    machines can also install the Debian packages `extras`, and resolve the names in `hosts`. They run the Debian `release`, by default the host's.
     """
     if os.geteuid() != 0 or not (shutil.which("debootstrap") and shutil.which("systemd-nspawn")):
         raise SystemExit("needs root, and `apt-get install debootstrap systemd-container`")
     work = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="holdfast-packages-")))
     if directory is None:
         subprocess.run([ROOT / "scripts/package", directory := work / "packages"], check=True)
-    prepare_image(work, [package for pattern in patterns for package in directory.glob(pattern)], extras, hosts or {})
+    prepare_image(work, [package for pattern in patterns for package in directory.glob(pattern)], extras, hosts or {}, release)
     if reason := isolate():
         raise SystemExit(reason)
     ip(["link add lan type bridge", "link set lan up"])

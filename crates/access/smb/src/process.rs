@@ -22,6 +22,11 @@ use crate::{Problem, cannot};
 /// The subcommand of the daemon's program that must call [`crate::run_server`].
 pub const SERVER_COMMAND: &str = "smb-server";
 pub const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
+
+/// Returns whether a program is in [`PATH`].
+pub fn has_program(name: &str) -> bool {
+    PATH.split(':').any(|directory| Path::new(directory).join(name).is_file())
+}
 /// Process 1 of the child's namespace. It reaps the helpers that Samba leaves behind, until the server exits or SIGTERM arrives.
 ///
 /// A server's thread that invalidates the kernel's cache waits uninterruptibly for requests that only the server can answer. If the
@@ -102,7 +107,6 @@ pub fn has_library(name: &str) -> bool {
 
 /// Returns what this node lacks to run a server, as a member of a domain if `is_member`. Blocks.
 pub fn check_prerequisites(is_member: bool) -> Result<(), Problem> {
-    let has_program = |name: &str| PATH.split(':').any(|directory| Path::new(directory).join(name).is_file());
     if !["smbd", "net", "tdbdump", "tdbtool", "setpriv", "unshare", "umount"].into_iter().all(has_program)
         || !has_library("samba/vfs/fruit.so")
     {
