@@ -111,6 +111,7 @@ const RECORD_KINDS: &[(&str, Recovery)] = &[
     ("kept configuration", Recovery::Dropped),
     ("metadata copies", Recovery::Dropped),
     ("mount losses", Recovery::Dropped),
+    ("moving home", Recovery::Dropped),
     ("next authority", Recovery::Dropped),
     ("node state", Recovery::Dropped),
     ("open job", Recovery::Dropped),

@@ -102,6 +102,40 @@ fn handover_gives_away_only_the_files_that_are_nowhere_else() {
 }
 
 #[test]
+fn handover_that_stops_after_the_move_can_be_repeated() {
+    simulate(|| {
+        let cluster = Cluster::formed(1).unwrap();
+        let admin = Admin::on(&cluster, 1);
+        admin.all_ok(&["user create ann", "user create bob", "export create home /home --homes"]);
+        create(&admin, "/home/ann", FileKind::Directory, "ann");
+        create(&admin, "/home/ann/diary", FileKind::File, "ann");
+        create(&admin, "/home/bob", FileKind::Directory, "bob");
+        let of_ann = || {
+            let request = v1::ListPersonalRequest { user: "ann".to_owned() };
+            admin.call(async |client| client.personal_directories(request).await).unwrap().directories
+        };
+        let hand_over = || {
+            let [v1::PersonalDirectory { path, lin, .. }] = of_ann().try_into().expect("her home is listed");
+            admin.call(async |client| {
+                client.hand_over(v1::HandOverRequest { path, lin, recipient: "bob".to_owned() }).await
+            })
+        };
+
+        // This quota allows the move, but not the change of the owner.
+        admin.ok("quota set --user bob --inodes 1");
+        assert!(hand_over().unwrap_err().contains("quota"));
+        let bob = stat(&admin, "/home/bob", "uid");
+        assert_ne!(stat(&admin, "/home/bob/ann", "uid"), bob);
+
+        admin.ok("quota set --user bob --inodes 10");
+        let handed = hand_over().unwrap();
+        admin.ok(&format!("job wait acl-{}", handed.job.unwrap()));
+        assert_eq!(["/home/bob/ann", "/home/bob/ann/diary"].map(|path| stat(&admin, path, "uid")), [bob, bob]);
+        assert!(of_ann().is_empty());
+    });
+}
+
+#[test]
 fn preview_of_a_move_names_who_gains_and_who_loses_access() {
     simulate(|| {
         let cluster = Cluster::formed(1).unwrap();

@@ -28,7 +28,7 @@ pub async fn show(page: Page, Path(name): Path<String>) -> PageResult {
 }
 
 pub async fn submit(page: Page, Path(name): Path<String>, Form(fields): Form<Fields>) -> PageResult {
-    // A home that has moved is no longer listed here, so its handover must not stop half way.
+    // Closing the page must not leave a handover half done.
     let app = page.app.clone();
     let leaving = async move {
         match Box::pin(leave(&page, &name, &fields)).await {
