@@ -72,13 +72,19 @@ impl Filled {
         self.cluster.cli(3).ok(&format!("disk remove n{node} {} --detach", dir.display()));
     }
 
+    /// Returns the size of the blocks on the first disk of the first node. That disk may also have a copy of the metadata.
+    fn bytes_on_first_disk(&self) -> u64 {
+        let segments = fs::read_dir(self.cluster.nodes()[0].dir().join("disk1/segments")).unwrap();
+        segments.map(|segment| segment.unwrap().metadata().unwrap().len()).sum()
+    }
+
     fn repaired_bytes(&self, node: usize) -> u64 {
         self.cluster.nodes()[node - 1].metric("holdfast_node_repaired_bytes_total").unwrap()
     }
 
     /// Destroys the first disk of the first node, and calls `pass_time` until it has been rebuilt.
     fn rebuild(&self, mut pass_time: impl FnMut()) -> Rate {
-        let lost = self.devices[0].counts().written_bytes * 99 / 100;
+        let lost = self.bytes_on_first_disk() * 99 / 100;
         self.destroy_first_disk(1);
         self.wait_for_reads();
         let started = world().now();
@@ -129,7 +135,7 @@ fn rebuild_is_fast_beside_one_save_a_second() {
 fn endangered_blocks_go_first_within_a_limit_that_needs_no_restart() {
     simulate(|| {
         let filled = Filled::new(3, 2, 20 * MIB);
-        let lost = filled.devices[0].counts().written_bytes;
+        let lost = filled.bytes_on_first_disk();
         filled.cluster.nodes().iter().for_each(|node| node.configure("[blocks]\nrepair_mib_per_second = 1\n").unwrap());
         eventually("the limit", || filled.cluster.nodes().iter().all(|node| node.log().contains("the new settings")));
         filled.destroy_first_disk(2);
