@@ -337,7 +337,8 @@ pub fn attributes_of(action: &'static str, outcome: Outcome) -> Result<Attribute
     Ok(attributes)
 }
 
-/// Renews an idle session's lease until the session is closed, dropped or expired.
+/// Renews an idle session's lease until the session is closed, dropped or expired. Also reports the block mark of a busy one, whose
+/// abandoned blocks would otherwise keep a retired volume open until it has written thousands more.
 async fn keep_alive(session: Weak<Shared>, ended: Shutdown) {
     loop {
         // Do not keep the session alive while sleeping.
@@ -345,7 +346,9 @@ async fn keep_alive(session: Weak<Shared>, ended: Shutdown) {
         if ended.unless_cancelled(lease.pause()).await.is_none() {
             return;
         }
-        let Some(shared) = session.upgrade().filter(|shared| shared.lease.is_due()) else { continue };
+        let is_due =
+            |shared: &Arc<Shared>| shared.lease.is_due() || shared.blocks.mark_to_report(ReportMark::Now).is_some();
+        let Some(shared) = session.upgrade().filter(is_due) else { continue };
         match ended.unless_cancelled(shared.report_block_mark(shared.blocks.mark())).await {
             None => return,
             Some(Ok(())) => {}

@@ -1,9 +1,12 @@
 //! Garbage collection of blocks that a client never published.
 
-use client::Client;
-use types::{Change, Create, FileKind, Lin, Name};
+use std::time::Duration;
 
-use crate::harness::{Daemons, content, get, new_file, put, simulate};
+use client::{Client, FileUpdate, Piece};
+use runtime::Clock;
+use types::{Change, Create, FileKind, Lin, Name, Timestamp};
+
+use crate::harness::{Daemons, content, find, get, new_file, put, simulate};
 
 /// The writer puts at least 9 MiB of these, in two requests. It holds back a last chunk of up to 4 MiB.
 const UNPUBLISHED: usize = 13 << 20;
@@ -74,5 +77,29 @@ fn unpublished_blocks_are_collected_on_all_replicas() {
             Change::Create(Create::new(Lin::ROOT, name, inode))
         };
         living.execute_one("make a directory", change("later")).await.unwrap();
+    });
+}
+
+/// A retired volume stays open while it has such blocks, so `disk replace` would not end.
+#[test]
+fn busy_session_reports_the_blocks_that_it_has_abandoned() {
+    simulate(async || {
+        let daemons = Daemons::start_with(1, "[sessions]\nlease_seconds = 60\n");
+        daemons.form().await;
+        let client = daemons.client(0).await;
+        let session = client.open_session("busy").await.unwrap();
+        put(&session, "file", b"").await;
+        let ranges = vec![Piece { offset: 0, bytes: content(1, PUBLISHED).into() }];
+        let lin = find(&client, "file").await;
+        let update = FileUpdate { lin, created_in: None, ranges, mtime: Timestamp::default(), attributes: None };
+        drop(session.stage(vec![update]).await.unwrap());
+
+        // Each change renews the lease, so no keepalive is due.
+        for second in 0..15 {
+            let create = Create::new(Lin::ROOT, Name::new(second.to_string()).unwrap(), new_file());
+            session.execute_one("create a file", Change::Create(create)).await.unwrap();
+            Clock::real().sleep(Duration::from_secs(1)).await;
+        }
+        assert_eq!(stored(&client).await.unwrap(), [0]);
     });
 }
