@@ -2,8 +2,8 @@
 //!
 //! `scripts/make-fixture` writes two files for a release into `fixtures/`. The archive has a repository, a node that was
 //! killed, and the trees that were stored in them. The JSON file has commands, and what they must print or restore. Version 0.1.0
-//! promised only its repository. Later fixtures also have three nodes. Only the nodes of 0.4.0 can be converted, and the older ones
-//! must be refused.
+//! promised only its repository. Later fixtures also have three nodes. The nodes of the latest release open as they
+//! are, those of 0.4.0 are converted, and the older ones must be refused.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -54,6 +54,8 @@ fn start(archive: &Path, members: &[&str]) -> Cluster {
         extract(archive, node.dir(), members);
         // The URL of the site is relative to the working directory.
         node.work_in_own_dir();
+        // The steps expect the file events of the day of the release.
+        node.configure("[audit]\nkeep_days = 36500\n").unwrap();
     });
     cluster.unwrap()
 }
@@ -140,9 +142,33 @@ fn restricted_export_of_release_0_3_0_admits_the_same_people_after_a_recovery() 
 /// The directories of a fixture's lone node.
 const LONE_NODE: [&str; 6] = ["bucket", "kit", "passphrase", "trees", "data", "volume"];
 
+/// The latest release, whose nodes this tree must open.
+const RELEASE: &str = env!("CARGO_PKG_VERSION");
+
+#[test]
+fn killed_node_of_the_latest_release_is_opened() {
+    let cluster = start(&fixture(&format!("{RELEASE}.txz")), &LONE_NODE);
+    cluster.wait_until_ready().unwrap();
+    run_steps(&cluster.cli(1), &cluster.path("n1"), &steps_of(RELEASE)["node"]);
+}
+
+#[test]
+fn killed_cluster_of_the_latest_release_is_opened() {
+    let mut cluster = prepare_three(&fixture(&format!("{RELEASE}.txz")));
+    for number in 1..=3 {
+        cluster.node(number).start().unwrap();
+    }
+    cluster.wait_until_ready().unwrap();
+    run_steps(&cluster.cli(1), cluster.dir(), &steps_of(RELEASE)["cluster"]);
+}
+
+fn steps_of(release: &str) -> Value {
+    serde_json::from_slice(&fs::read(fixture(&format!("{release}.json"))).unwrap()).unwrap()
+}
+
 /// Returns the steps of release 0.4.0 under `key`, without the one that expects its format level.
 fn steps_after_conversion(key: &str) -> Value {
-    let all: Value = serde_json::from_slice(&fs::read(fixture("0.4.0.json")).unwrap()).unwrap();
+    let all = steps_of("0.4.0");
     all[key].as_array().unwrap().iter().filter(|step| step["command"] != "cluster upgrade").cloned().collect()
 }
 
