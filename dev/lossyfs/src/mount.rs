@@ -170,6 +170,13 @@ fn attributes(disk: &Disk, number: InodeNumber) -> Result<FileAttr, FsError> {
     })
 }
 
+/// Returns the attributes for a reply that names an inode. The kernel may use the inode until it forgets that reply, even
+/// without opening it: a `stat` can resolve a name just before a rename replaces it.
+fn entry(disk: &mut Disk, number: InodeNumber) -> Result<FileAttr, FsError> {
+    disk.retain(number)?;
+    attributes(disk, number)
+}
+
 fn reply_entry(reply: ReplyEntry, result: Result<FileAttr, FsError>) {
     match result {
         Ok(attributes) => reply.entry(&CACHE_TTL, &attributes, Generation(0)),
@@ -186,9 +193,13 @@ fn reply_empty(reply: ReplyEmpty, result: Result<(), FsError>) {
 
 impl Filesystem for Lossy {
     fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let disk = self.disk();
-        let found = disk.lookup(number(parent), name).and_then(|found| attributes(&disk, found));
+        let mut disk = self.disk();
+        let found = disk.lookup(number(parent), name).and_then(|found| entry(&mut disk, found));
         reply_entry(reply, found);
+    }
+
+    fn forget(&self, _: &Request, inode: INodeNo, lookups: u64) {
+        self.disk().release(number(inode), lookups);
     }
 
     fn getattr(&self, _: &Request, inode: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
@@ -230,7 +241,7 @@ impl Filesystem for Lossy {
     fn mkdir(&self, _: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, _: Owner, reply: ReplyEntry) {
         let mut disk = self.disk();
         let created = disk.create_directory(number(parent), name, permissions(mode & !umask));
-        let result = created.and_then(|created| attributes(&disk, created));
+        let result = created.and_then(|created| entry(&mut disk, created));
         reply_entry(reply, result);
     }
 
@@ -248,8 +259,7 @@ impl Filesystem for Lossy {
     ) {
         let mut disk = self.disk();
         let created = disk.create(number(parent), name, permissions(mode & !umask));
-        let opened = created.and_then(|created| disk.open(created).and_then(|()| attributes(&disk, created)));
-        match opened {
+        match created.and_then(|created| entry(&mut disk, created)) {
             Ok(attributes) => reply.created(&CACHE_TTL, &attributes, Generation(0), FileHandle(0), FopenFlags::empty()),
             Err(error) => reply.error(errno(error)),
         }
@@ -287,34 +297,19 @@ impl Filesystem for Lossy {
     fn link(&self, _: &Request, inode: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let mut disk = self.disk();
         let linked = disk.link(number(inode), number(parent), name);
-        let result = linked.and_then(|()| attributes(&disk, number(inode)));
+        let result = linked.and_then(|()| entry(&mut disk, number(inode)));
         reply_entry(reply, result);
     }
 
-    fn open(&self, _: &Request, inode: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
-        let mut disk = self.disk();
+    fn open(&self, _: &Request, _: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
         let allowed = match flags.acc_mode() {
             OpenAccMode::O_RDONLY => Ok(()),
-            _ => disk.check_writable(),
+            _ => self.disk().check_writable(),
         };
-        match allowed.and_then(|()| disk.open(number(inode))) {
+        match allowed {
             Ok(()) => reply.opened(FileHandle(0), FopenFlags::empty()),
             Err(error) => reply.error(errno(error)),
         }
-    }
-
-    fn release(
-        &self,
-        _: &Request,
-        inode: INodeNo,
-        _: FileHandle,
-        _: OpenFlags,
-        _: Option<LockOwner>,
-        _: bool,
-        reply: ReplyEmpty,
-    ) {
-        self.disk().close(number(inode));
-        reply.ok();
     }
 
     fn flush(&self, _: &Request, _: INodeNo, _: FileHandle, _: LockOwner, reply: ReplyEmpty) {

@@ -10,6 +10,7 @@ use std::path::Path;
 
 use lossyfs::Mount;
 use runtime::Seed;
+use rustix::fs::{Mode, OFlags};
 use testkit::power::Disk;
 
 /// Mounts a disk, or records a skip if FUSE is unavailable.
@@ -124,6 +125,24 @@ fn holes_enospc_and_directories_work() {
     fs::rename(path("f"), path("n1")).unwrap();
     assert_eq!(fs::metadata(path("n1")).unwrap().len(), 512 << 10);
     drop(file);
+    mounted.unmount().unwrap();
+}
+
+/// A `stat` that races with a rename has resolved the old inode, as `O_PATH` does, and must not report the name as missing.
+#[test]
+fn replaced_file_exists_while_kernel_refers_to_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(mounted) = mount(Disk::new(1 << 20), dir.path()) else { return };
+    let path = |name: &str| dir.path().join(name);
+    fs::write(path("file"), "old").unwrap();
+    let resolved = File::from(rustix::fs::open(path("file"), OFlags::PATH, Mode::empty()).unwrap());
+    fs::write(path("new"), "newer").unwrap();
+    fs::rename(path("new"), path("file")).unwrap();
+    File::open(dir.path()).unwrap().sync_all().unwrap();
+
+    let old = resolved.metadata().unwrap();
+    assert_eq!((old.len(), old.nlink()), (3, 0));
+    drop(resolved);
     mounted.unmount().unwrap();
 }
 

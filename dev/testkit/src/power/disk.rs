@@ -21,8 +21,8 @@ pub const ROOT: InodeNumber = InodeNumber(1);
 struct Node {
     /// Permission bits.
     mode: u16,
-    /// Open handles, which keep an unlinked file alive.
-    opens: u64,
+    /// The kernel's references, which keep an unlinked inode alive.
+    references: u64,
     /// `None` for a directory.
     body: Option<FileBody>,
 }
@@ -76,7 +76,7 @@ pub struct Disk {
 impl Disk {
     /// Creates an empty disk.
     pub fn new(capacity_bytes: u64) -> Self {
-        let root = Node { mode: 0o755, opens: 0, body: None };
+        let root = Node { mode: 0o755, references: 0, body: None };
         let nodes = BTreeMap::from([(ROOT, root)]);
         let capacity_pages = capacity_bytes / PAGE;
         Self { nodes, names: Names::default(), next: 2, capacity_pages, syncs: 0, device_state: DeviceState::Healthy }
@@ -98,7 +98,7 @@ impl Disk {
         let mut left = Self { names, ..self.clone() };
         let survival = Survival::draw(seed);
         for node in left.nodes.values_mut() {
-            node.opens = 0;
+            node.references = 0;
             node.body = node.body.as_ref().map(|body| body.after_power_loss(&survival));
         }
         left.names.forget_unreachable(ROOT);
@@ -143,12 +143,12 @@ impl Disk {
 
     /// Creates an empty file.
     pub fn create(&mut self, parent: InodeNumber, name: &OsStr, mode: u16) -> Result<InodeNumber, FsError> {
-        self.create_node(parent, name, Node { mode, opens: 0, body: Some(FileBody::default()) })
+        self.create_node(parent, name, Node { mode, references: 0, body: Some(FileBody::default()) })
     }
 
     /// Creates a directory.
     pub fn create_directory(&mut self, parent: InodeNumber, name: &OsStr, mode: u16) -> Result<InodeNumber, FsError> {
-        self.create_node(parent, name, Node { mode, opens: 0, body: None })
+        self.create_node(parent, name, Node { mode, references: 0, body: None })
     }
 
     fn create_node(&mut self, parent: InodeNumber, name: &OsStr, node: Node) -> Result<InodeNumber, FsError> {
@@ -256,16 +256,18 @@ impl Disk {
         Ok(())
     }
 
-    /// Opens a handle, which keeps the file alive after it is unlinked.
-    pub fn open(&mut self, number: InodeNumber) -> Result<(), FsError> {
-        self.nodes.get_mut(&number).ok_or(FsError::NotFound)?.opens += 1;
+    /// Takes a reference to an inode, which keeps it alive after it is unlinked.
+    pub fn retain(&mut self, number: InodeNumber) -> Result<(), FsError> {
+        self.nodes.get_mut(&number).ok_or(FsError::NotFound)?.references += 1;
         Ok(())
     }
 
-    /// Closes a handle from [`Disk::open`].
-    pub fn close(&mut self, number: InodeNumber) {
-        if let Some(node) = self.nodes.get_mut(&number) {
-            node.opens = node.opens.saturating_sub(1);
+    /// Drops `count` references from [`Disk::retain`], and frees the inode if nothing else keeps it.
+    pub fn release(&mut self, number: InodeNumber, count: u64) {
+        let Some(node) = self.nodes.get_mut(&number) else { return };
+        node.references = node.references.saturating_sub(count);
+        if node.references == 0 && self.names.count(number) == 0 {
+            self.forget_unreachable();
         }
     }
 
@@ -315,10 +317,10 @@ impl Disk {
         self.nodes.values().filter_map(|node| node.body.as_ref()).map(FileBody::pages).sum()
     }
 
-    /// Frees inodes that are closed, unlinked, and cannot be relinked by a power loss.
+    /// Frees inodes that are unreferenced, unlinked, and cannot be relinked by a power loss.
     fn forget_unreachable(&mut self) {
         let referenced = self.names.referenced();
-        self.nodes.retain(|number, node| *number == ROOT || node.opens > 0 || referenced.contains(number));
+        self.nodes.retain(|number, node| *number == ROOT || node.references > 0 || referenced.contains(number));
     }
 }
 
@@ -383,6 +385,19 @@ mod tests {
         disk.unlink(ROOT, name("file")).unwrap();
         disk.sync(ROOT).unwrap();
         assert_eq!(disk.space(), (2, 2));
+    }
+
+    #[test]
+    fn last_reference_frees_removed_file() {
+        let mut disk = Disk::new(PAGE);
+        let file = disk.create(ROOT, name("file"), 0o644).unwrap();
+        disk.retain(file).unwrap();
+        disk.write(file, 0, b"kept").unwrap();
+        disk.unlink(ROOT, name("file")).unwrap();
+        disk.sync(ROOT).unwrap();
+        assert_eq!(disk.read(file, 0, 4).unwrap(), b"kept");
+        disk.release(file, 1);
+        assert_eq!(disk.space(), (1, 1));
     }
 
     #[test]
