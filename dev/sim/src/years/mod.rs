@@ -42,6 +42,8 @@ const SMALL_LIMITS: &str =
 /// The work of a waking is over once the bucket has had no request for this long. Most tasks poll more often.
 const QUIET: Duration = Duration::from_millis(1200);
 const WORK_LIMIT: Duration = Duration::from_mins(5);
+/// The time in which a node restarts a retired copy of the metadata, and reports that it is current.
+const COPY_RESTART: Duration = Duration::from_secs(3);
 
 /// The size of the scenario `years`.
 #[derive(Clone, Copy, Debug, clap::Args)]
@@ -219,7 +221,13 @@ impl Office {
         *self.key.used_at.lock() = self.world.now();
         self.world.advance_until("the backups", WORK_LIMIT, || self.world.now() >= *self.key.used_at.lock() + QUIET)?;
 
-        for alert in self.observer.block_on(self.client.alerts())? {
+        let mut alerts = self.observer.block_on(self.client.alerts())?;
+        // The copy is synced every two seconds. If the skip falls in between, it is hours behind and gets retired.
+        if alerts.iter().any(|alert| alert.code == "metadata_not_copied" && alert.summary.contains("too slow")) {
+            self.world.advance(COPY_RESTART);
+            alerts = self.observer.block_on(self.client.alerts())?;
+        }
+        for alert in alerts {
             let is_expected = alert.code == "no_redundancy" && self.life.nodes == 1;
             if alert.severity() != v1::Severity::Info && !is_expected {
                 self.note(&alert.code, &alert.summary);

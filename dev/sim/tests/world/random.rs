@@ -106,6 +106,13 @@ fn three_nodes_live_for_days() {
     assert!(has_passed && report.contains("restored-backup"), "{report}");
 }
 
+/// With this seed, several skips fall between two syncs of the copy of the metadata.
+#[test]
+fn lone_node_wakes_every_hour_without_alerts() {
+    let (has_passed, report) = simulate("--scenario years --seed 1 --days 2 --wakings 24");
+    assert!(has_passed, "{report}");
+}
+
 #[test]
 fn scenario_that_cannot_plant_a_bug_refuses_it() {
     let (has_passed, report) = simulate("--scenario idle --seed 117 --plant early-ack");
