@@ -31,10 +31,11 @@ use std::path::{Path, PathBuf};
 
 use parking_lot::{Mutex, RwLock};
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, IterateBounds, IteratorMode, ReadOptions,
-    WriteBatch,
+    BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, InfoLogger, IterateBounds, IteratorMode,
+    LogLevel, ReadOptions, WriteBatch,
 };
 use runtime::Files;
+use tracing::debug;
 use types::{BlockId, PgId};
 
 pub(crate) use self::changes::Changes;
@@ -51,10 +52,6 @@ const WRITE_BUFFER_BYTES: usize = 16 << 20;
 /// Evicts the blocks of deleted tables, which would otherwise fill the cache however small the index is. RocksDB gives up on a table
 /// once a hit is less likely than 0.1 %.
 const EVICT_DELETED_TABLES: &str = "uncache_aggressiveness=690";
-/// The size at which RocksDB starts a new text log. It adds several KiB for each flush, and by default never starts one.
-const LOG_FILE_BYTES: usize = 1 << 20;
-/// The text logs that are kept, including the current one and those of earlier runs.
-const LOG_FILES_MAX: usize = 2;
 /// The size at which RocksDB rewrites the MANIFEST, unless it is less than six times its live contents. The default of 1 GiB
 /// would be replayed at each start. A quiet volume reaches this size within a month.
 const MANIFEST_BYTES: usize = 4 << 10;
@@ -86,7 +83,7 @@ struct RecentRows {
 impl Index {
     /// Opens the index, creating an empty one if necessary.
     pub(crate) fn open(path: &Path, cache: &Cache) -> Result<Self> {
-        let db = DB::open(&options(cache), path).map_err(|source| index_error(path, "open", source))?;
+        let db = DB::open(&options(path, cache), path).map_err(|source| index_error(path, "open", source))?;
         let db = RwLock::new(Some(db));
         Ok(Self { db, path: path.to_owned(), damage: FaultLatch::default(), recent: Mutex::default() })
     }
@@ -339,7 +336,7 @@ impl Index {
     }
 }
 
-fn options(cache: &Cache) -> rocksdb::Options {
+fn options(path: &Path, cache: &Cache) -> rocksdb::Options {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(cache);
     table.set_bloom_filter(BLOOM_BITS_PER_KEY, false);
@@ -354,12 +351,23 @@ fn options(cache: &Cache) -> rocksdb::Options {
     options.create_if_missing(true);
     options.set_block_based_table_factory(&table);
     options.set_compression_type(DBCompressionType::Lz4);
-    options.set_max_log_file_size(LOG_FILE_BYTES);
-    options.set_keep_log_file_num(LOG_FILES_MAX);
     options.set_max_manifest_file_size(MANIFEST_BYTES);
     options.set_max_open_files(OPEN_FILES_MAX);
     options.set_write_buffer_size(WRITE_BUFFER_BYTES);
-    options.get_options_from_string(EVICT_DELETED_TABLES).expect("the pinned RocksDB has this option")
+    let mut options =
+        options.get_options_from_string(EVICT_DELETED_TABLES).expect("the pinned RocksDB has this option");
+    // This comes last, because the copy above would not keep the callback alive.
+    options.set_info_logger(logger(path));
+    options
+}
+
+/// Passes RocksDB's messages to our log. Its own log file either grows without bound, or is rotated, and RocksDB 11.8 dereferences a
+/// null pointer after it has failed to create the next one, as on a failed disk.
+fn logger(dir: &Path) -> InfoLogger {
+    let dir = dir.to_owned();
+    InfoLogger::new_callback_logger(LogLevel::Info, move |level, text| {
+        debug!(target: "rocksdb", ?level, dir = %dir.display(), "{}", text.trim_end());
+    })
 }
 
 fn index_error(path: &Path, operation: &'static str, source: rocksdb::Error) -> BlockStoreError {
@@ -378,21 +386,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_logs_stay_bounded() {
-        /// Each flush logs over 2 KiB.
-        const FLUSHES: usize = 1000;
+    fn no_text_log_is_written() {
+        let dir = tempfile::tempdir().unwrap();
+        let _index = Index::open(dir.path(), &crate::Cache::default().index).unwrap();
+        assert!(dir.path().join("CURRENT").exists() && !dir.path().join("LOG").exists());
+    }
+
+    /// As on a failed disk, no file can be created.
+    #[test]
+    fn index_can_log_after_its_directory_is_gone() {
         let dir = tempfile::tempdir().unwrap();
         let index = Index::open(dir.path(), &crate::Cache::default().index).unwrap();
-        for _ in 0..FLUSHES {
-            index.set(b"key", Some(vec![1])).unwrap();
-            index.flush().unwrap();
+        dir.close().unwrap();
+        // Each attempt logs several KiB.
+        for _ in 0..1000 {
+            index.with_db("configure", |db| db.set_options(&[("max_compaction_bytes", "1000000")])).unwrap_err();
         }
-        drop(index);
-        let entries = dir.path().read_dir().unwrap().map(|entry| entry.unwrap());
-        let logs = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("LOG"));
-        let sizes = Vec::from_iter(logs.map(|entry| entry.metadata().unwrap().len() as usize));
-        assert_eq!(sizes.len(), LOG_FILES_MAX, "{sizes:?}");
-        assert!(sizes.iter().all(|size| *size < 2 * LOG_FILE_BYTES), "{sizes:?}");
     }
 
     #[test]

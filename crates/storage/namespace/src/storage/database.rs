@@ -8,10 +8,11 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, BottommostLevelCompaction, Cache, ColumnFamily, ColumnFamilyDescriptor,
-    CompactOptions, DB, DBCompressionType, DBRawIterator, DEFAULT_COLUMN_FAMILY_NAME, ErrorKind, FlushOptions, Options,
-    ReadOptions, Snapshot, WriteBatch, WriteOptions, checkpoint::Checkpoint,
+    CompactOptions, DB, DBCompressionType, DBRawIterator, DEFAULT_COLUMN_FAMILY_NAME, ErrorKind, FlushOptions,
+    InfoLogger, LogLevel, Options, ReadOptions, Snapshot, WriteBatch, WriteOptions, checkpoint::Checkpoint,
 };
 use self_cell::self_cell;
+use tracing::debug;
 use types::Lin;
 
 use crate::error::{Result, StoreError};
@@ -36,10 +37,6 @@ const NAMES_BLOOM_RATIO: f64 = 0.02;
 const OPEN_FILES_MAX: i32 = 1024;
 /// A read-only database is only scanned, one family at a time.
 const READ_ONLY_FILES_MAX: i32 = 64;
-/// The size at which RocksDB starts a new text log. It adds several KiB for each flush, and by default never starts one.
-const LOG_FILE_BYTES: usize = 512 << 10;
-/// The text logs that are kept, including the current one and those of earlier runs.
-const LOG_FILES_MAX: usize = 4;
 /// The size at which RocksDB rewrites the MANIFEST, unless it is less than six times its live contents. The default of 1 GiB
 /// would be replayed at each start, and copied into each checkpoint.
 const MANIFEST_BYTES: usize = 1 << 20;
@@ -152,9 +149,8 @@ impl Database {
         options.set_max_open_files(OPEN_FILES_MAX);
         // RocksDB would start 15 threads for each family, although it opens most tables only when they are read.
         options.set_max_file_opening_threads(1);
-        options.set_max_log_file_size(LOG_FILE_BYTES);
-        options.set_keep_log_file_num(LOG_FILES_MAX);
         options.set_max_manifest_file_size(MANIFEST_BYTES);
+        options.set_info_logger(logger(dir));
         let families = Family::ALL.map(|family| {
             let mut options = family_options.clone();
             // Every create first looks up a name that does not exist.
@@ -560,6 +556,15 @@ fn family_options(cache: &Cache) -> Options {
     options.get_options_from_string(EVICT_DELETED_TABLES).expect("the pinned RocksDB has this option")
 }
 
+/// Passes RocksDB's messages to our log. Its own log file either grows without bound, or is rotated, and RocksDB 11.8 dereferences a
+/// null pointer after it has failed to create the next one.
+fn logger(dir: &Path) -> InfoLogger {
+    let dir = dir.to_owned();
+    InfoLogger::new_callback_logger(LogLevel::Info, move |level, text| {
+        debug!(target: "rocksdb", ?level, dir = %dir.display(), "{}", text.trim_end());
+    })
+}
+
 fn failed(dir: &Path, step: &'static str) -> impl FnOnce(rocksdb::Error) -> StoreError {
     move |cause| StoreError::database(dir, step, cause)
 }
@@ -627,25 +632,32 @@ mod tests {
     }
 
     #[test]
-    fn text_logs_and_manifest_stay_bounded() {
+    fn manifest_stays_bounded_and_no_text_log_is_written() {
         let dir = tempfile::tempdir().unwrap();
         let database = Database::open(dir.path()).unwrap();
-        let (mut logs_seen, mut manifests_seen) = (BTreeMap::new(), BTreeMap::new());
-        // The loop ends once both kinds of file have been replaced, and the oldest log has had to go.
-        while logs_seen.len() <= LOG_FILES_MAX + 1 || manifests_seen.len() < 2 {
+        let mut manifests_seen = BTreeMap::new();
+        while manifests_seen.len() < 2 {
             let mut batch = WriteBatch::default();
             Family::ALL.into_iter().for_each(|family| batch.put_cf(database.family(family), [1], [1]));
             database.write(batch).unwrap();
             database.flush().unwrap();
-            let (logs, manifests) = (file_sizes(dir.path(), "LOG"), file_sizes(dir.path(), "MANIFEST"));
-            assert!(logs.values().sum::<usize>() < (LOG_FILES_MAX + 2) * LOG_FILE_BYTES, "{logs:?}");
+            let manifests = file_sizes(dir.path(), "MANIFEST");
             assert!(manifests.values().sum::<usize>() < 2 * MANIFEST_BYTES, "{manifests:?}");
-            logs_seen.extend(logs);
             manifests_seen.extend(manifests);
         }
-        drop(database);
-        let _reopened = Database::open(dir.path()).unwrap();
-        assert_eq!(file_sizes(dir.path(), "LOG").len(), LOG_FILES_MAX);
+        assert_eq!(file_sizes(dir.path(), "LOG"), BTreeMap::new());
+    }
+
+    /// Views keep a store open after a Raft snapshot has replaced it, and its directory has been removed.
+    #[test]
+    fn store_can_log_after_its_directory_is_gone() {
+        let dir = tempfile::tempdir().unwrap();
+        let database = Database::open(dir.path()).unwrap();
+        dir.close().unwrap();
+        // Each attempt logs several KiB.
+        for _ in 0..1000 {
+            database.limit_compactions(Family::Inode, SHORT_COMPACTION_BYTES).unwrap_err();
+        }
     }
 
     #[test]
