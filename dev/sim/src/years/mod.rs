@@ -44,6 +44,8 @@ const QUIET: Duration = Duration::from_millis(1200);
 const WORK_LIMIT: Duration = Duration::from_mins(5);
 /// The time in which a node restarts a retired copy of the metadata, and reports that it is current.
 const COPY_RESTART: Duration = Duration::from_secs(3);
+/// The time in which the voters confirm an outage, and the leader starts to measure again.
+const OUTAGE_CONFIRMATION: Duration = Duration::from_secs(15);
 
 /// The size of the scenario `years`.
 #[derive(Clone, Copy, Debug, clap::Args)]
@@ -85,6 +87,17 @@ pub fn years(world: &World, life: Life) -> Result<(), Failure> {
             .first()
             .map_or(Ok(()), |first| Err(Failure::new(CHECKER, format!("{first} (1 of {})", findings.len()))))
     })
+}
+
+/// Returns the time within which an alert must end, if a skip can have caused it.
+fn recovery_from_skip(alert: &v1::Alert) -> Option<Duration> {
+    match alert.code.as_str() {
+        // The copy is synced every two seconds. If the skip falls in between, it is hours behind and gets retired.
+        "metadata_not_copied" if alert.summary.contains("too slow") => Some(COPY_RESTART),
+        // A skip that the leader has not measured in time looks like an outage. A waking is too short to confirm that.
+        "clock_jumped" => Some(OUTAGE_CONFIRMATION),
+        _ => None,
+    }
 }
 
 /// The nodes' key to the bucket.
@@ -219,13 +232,11 @@ impl Office {
         };
         calendar::skip_to(&self.world, &machines, time);
         *self.key.used_at.lock() = self.world.now();
-        self.world.advance_until("the backups", WORK_LIMIT, || self.world.now() >= *self.key.used_at.lock() + QUIET)?;
-
-        let mut alerts = self.observer.block_on(self.client.alerts())?;
-        // The copy is synced every two seconds. If the skip falls in between, it is hours behind and gets retired.
-        if alerts.iter().any(|alert| alert.code == "metadata_not_copied" && alert.summary.contains("too slow")) {
-            self.world.advance(COPY_RESTART);
-            alerts = self.observer.block_on(self.client.alerts())?;
+        let mut alerts = self.alerts_after_work()?;
+        if let Some(time) = alerts.iter().filter_map(recovery_from_skip).max() {
+            self.world.count("recovery-from-skip");
+            self.world.advance(time);
+            alerts = self.alerts_after_work()?;
         }
         for alert in alerts {
             let is_expected = alert.code == "no_redundancy" && self.life.nodes == 1;
@@ -234,6 +245,11 @@ impl Office {
             }
         }
         Ok(())
+    }
+
+    fn alerts_after_work(&self) -> Result<Vec<v1::Alert>> {
+        self.world.advance_until("the backups", WORK_LIMIT, || self.world.now() >= *self.key.used_at.lock() + QUIET)?;
+        Ok(self.observer.block_on(self.client.alerts())?)
     }
 
     fn note(&mut self, name: &str, message: &str) {
